@@ -206,7 +206,7 @@ def test_task_is_stored_when_all_slots_of_its_external_id_are_taken(app: App) ->
 
 def test_aborted_tasks_are_kept_until_reported(app: App, clock: FakeClock) -> None:
     job = app.ref("job", retry=Retry(max_attempts=1), retention=0)
-    job.enqueue("untagged").cancel()
+    job.enqueue("before the hook").cancel()
     app.on("aborted")(print)
     job.enqueue("cancelled").cancel()
     app.ref("job").enqueue("purged")
@@ -221,8 +221,8 @@ def test_aborted_tasks_are_kept_until_reported(app: App, clock: FakeClock) -> No
     app.store.extend(Extend(items=[Renewal(claim(app), started=True)]))
     job.using(expires=1).enqueue("expired")
     app.ref("job", queue="other").enqueue("elsewhere").cancel()
-    for _ in range(2):
-        clock.advance(8 * 86400)
+    for days in (6, 10):  # the declaration lasts for seven
+        clock.advance(days * 86400)
         app.store.maintain(Maintain())
     seen: list[TaskInfo] = []
     reporter = AbortedReporter(app.store, "w", lambda: ["default"], seen.append)

@@ -50,6 +50,7 @@ LIMITATIONS: Mapping[str, str] = {
     "links_are_recorded_for_a_child_with_default_options": _LINKS,
     "links_are_recorded_for_cancelled_parents_and_stopped_workflows": _LINKS,
     "links_of_a_retried_task_outlast_those_of_its_earlier_ending": _LINKS,
+    "declared_hook_keeps_the_aborted_tasks_of_its_queue": "a server cannot call the hook aborted",
     "links_keep_the_record_of_a_reported_task": _LINKS,
     "links_do_not_prolong_an_idempotency_key": _LINKS,
     "links_post_the_outcomes_of_many_children_together": _LINKS,

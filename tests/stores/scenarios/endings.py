@@ -123,6 +123,20 @@ def links_of_a_retried_task_outlast_those_of_its_earlier_ending(kit: Kit) -> Non
     assert _store(kit).pending_links(100) == [PendingEnding.links_of(kit.info("child"))]
 
 
+def declared_hook_keeps_the_aborted_tasks_of_its_queue(kit: Kit) -> None:
+    """After a declaration, each aborted task of the queue is kept for the hook ``aborted``, and no other task (§2)."""
+    kit.store.declare_aborted_hook(["q"], us(MONTH))
+    kit.enqueue("succeeded", retention=0)
+    kit.work_off()
+    kit.enqueue("cancelled", retention=0)
+    kit.enqueue("purged")
+    kit.enqueue("elsewhere", queue="other")
+    kit.store.cancel([kit.id("cancelled"), kit.id("elsewhere")])
+    kit.store.cancel_waiting("q")
+    kit.maintain()
+    assert sorted(kit.name(task.id) for task in kit.store.aborted(["q", "other"], 10)) == ["cancelled", "purged"]
+
+
 def links_keep_the_record_of_a_reported_task(kit: Kit) -> None:
     """A record is kept until both its ``aborted`` hook and its other reactions are done, in either order (§14)."""
     store = kit.store

@@ -166,11 +166,11 @@ def test_why_names_the_customer_s_pause() -> None:
         assert "its customer shop is paused" in app.why(handle.id)
 
 
-def test_handler_that_computes_its_key_and_its_order_can_be_a_step():
+def test_step_that_removes_its_handlers_key_keeps_the_order():
     with App("memory://") as app:
 
         @app.task(key=lambda order: f"ship:{order}", ordered_by=lambda order: f"order-{order}")
         def ship(order): ...
 
-        workflow = app.start([ship.step(7)])
+        workflow = app.start([ship.using(key=None).step(7)])
         assert [step.partition for step in workflow.steps()] == ["!order-7"]

@@ -71,6 +71,7 @@ def test_derived_values_are_validated(app: App) -> None:
 
 def test_steps_derive_options_from_known_arguments(app: App) -> None:
     task = app.task(name="bill", limit=lambda account: Limit(f"a{account}", 1), key=lambda account: "k")(bill)
+    task = task.using(key=None)
     first = task.step(7)
     app.start(task.step(8, copies=first))
     steps = list(app.tasks(handler="bill"))

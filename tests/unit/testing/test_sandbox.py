@@ -266,7 +266,7 @@ def test_waiting_for_a_result_runs_what_is_due(app: App) -> None:
 
     @app.task
     def total(numbers: list[int]) -> int:
-        return sum(numbers) + double.enqueue(50).result()
+        return sum(numbers) + double.enqueue(50).result(timeout=60)
 
     with Sandbox(app):
         assert app.start(total.step([double.step(n) for n in range(4)])).result() == 112
@@ -281,7 +281,7 @@ def test_coroutines_that_wait_for_results_run_what_is_due(app: App) -> None:
 
     @app.task
     async def total(n: int) -> int:
-        return sum([await (await double.aenqueue(i)).aresult() for i in range(n)])
+        return sum([await (await double.aenqueue(i)).aresult(timeout=60) for i in range(n)])
 
     async def check() -> None:
         handles = [total.enqueue(n) for n in range(4)]

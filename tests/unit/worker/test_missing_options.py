@@ -153,7 +153,8 @@ def test_customer_and_order_are_compared_separately(app, caplog, passed, missing
 def test_steps_children_and_tasks_with_released_keys_need_no_key(app, caplog, key_until):
     charge = declare(app, key="charge-7", key_until=key_until, expires="1h")
     charge.enqueue()
-    app.start(charge.step())
+    app.start(charge.using(key=None).step())
+    assert reported_options(app, caplog) == []  # this frees the key for the child
     app.task(name="parent")(lambda: current().result(current().spawn("child", charge.message()))).enqueue()
     assert reported_options(app, caplog) == []
 

@@ -23,7 +23,8 @@ local n, done, until_us = 0, queue_set(queue, 'done'), now + 7 * DAY
 local times = 'f' .. int_text(now) .. 'z' .. int_text(until_us)
 for i = 1, #ids do
   local id, member = ids[i], members[i]
-  local text = not (queue.limited or queue.needs_general_path) and raw[id] and as_text.cancelled(raw[id], times)
+  local needs_record = queue.limited or queue.needs_general_path or endings.has_aborted_hook(queue)
+  local text = not needs_record and raw[id] and as_text.cancelled(raw[id], times)
   if text then
     sets[#sets + 1], sets[#sets + 2] = shared_prefix .. 't:' .. id, text
     zrem(ready_lists[i], member)

@@ -14,7 +14,8 @@ from taskmq._jobs.endings.reactions import react_to_all_pending
 from taskmq._model import envelope
 from taskmq._model.ids import new_id
 from taskmq._stores.base import Claim, Maintain, Settle, Settlement
-from taskmq._worker.services import ending_hooks, endings, hook_threads
+from taskmq._stores.common import aborted
+from taskmq._worker.services import ending_hooks, endings, hook_threads, maintenance
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
@@ -166,6 +167,17 @@ def test_dead_is_called_by_another_worker_if_the_first_dies_after_the_settle(app
     with app.worker():
         until(lambda: seen and not list(app.tasks()))
     assert seen == [("job", 1, {"tenant": "a"}, failure)]
+
+
+@on_memory
+def test_worker_without_the_hook_drops_old_reports(app, clock, monkeypatch):
+    monkeypatch.setattr(maintenance, "OLD_REPORTS_INTERVAL", 0.0)
+    app.store.declare_aborted_hook(["default"], aborted.DECLARATION_TTL)
+    app.ref("job").enqueue().cancel()
+    assert aborted.drop_old_reports(app.store, 10) == 0
+    clock.advance(8 * 86400)
+    with app.worker(queues="default"):
+        until(lambda: not app.store.aborted(["default"], 10))
 
 
 @on_memory

@@ -9,7 +9,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from taskmq import App, Dead, ResultTimeout, Retry, TaskState, control, current, failed, optional
+from taskmq import App, Dead, ResultTimeout, Retry, TaskFailed, TaskState, control, current, failed, optional
 from taskmq._jobs.endings import reactions
 from taskmq._jobs.endings.owners import obstacle_of
 from taskmq._jobs.endings.reactions import react_to_all_pending
@@ -578,7 +578,7 @@ def test_why_names_the_cause_at_the_innermost_level(shop, links):
 @on_each_kind
 @pytest.mark.parametrize("links", [[CHILD], [CHILD, STEP], [CHILD, CHILD], [CHILD, STEP, STEP], [CHILD, STEP, CHILD]])
 @pytest.mark.parametrize("is_cancelled", [True, False])
-def test_job_is_not_retried_after_the_cancellation_of_a_member(shop, links, is_cancelled):
+def test_job_is_not_retried_after_the_cancellation_or_failure_of_a_member(shop, links, is_cancelled):
     shop.broken.add("leaf")
     handle = shop.job.using(retry=Retry(max_attempts=3)).enqueue(links)
     shop.run()
@@ -587,7 +587,7 @@ def test_job_is_not_retried_after_the_cancellation_of_a_member(shop, links, is_c
     for _ in range(4):
         shop.poll(600)
         shop.finish()
-    assert (handle.state(), handle.info().attempt) == (TaskState.FAILED, 1 if is_cancelled else 3)
+    assert (handle.state(), handle.info().attempt) == (TaskState.FAILED, 1)
 
 
 @on_memory
@@ -595,7 +595,14 @@ def test_job_is_not_retried_after_the_cancellation_of_a_member(shop, links, is_c
 def test_why_and_doctor_name_the_expired_child_for_which_a_parent_keeps_failing(shop, is_expired):
     shop.broken.add("child")
     message = shop.part.using(expires=5).message("child")
-    parent = shop.app.task(name="parent", ordered_by="offer")(lambda: current().result(current().spawn("a", message)))
+
+    @shop.app.task(name="parent", ordered_by="offer")
+    def parent():
+        try:
+            current().result(current().spawn("a", message))
+        except TaskFailed as error:
+            raise RuntimeError("the offer has no price") from error
+
     shop.executor, handle = Executor(shop.app, shop.loop), parent.enqueue()
     shop.run()
     child_id, successor = leaf_of(shop).id, shop.follow()

@@ -224,7 +224,10 @@ def test_commands_of_why_let_a_parent_continue_after_its_child_has_failed(app, a
 
     @app.task(name="sync", ordered_by=NAME, retry=taskmq.Retry(max_attempts=9, base="1h", cap="1h", jitter=False))
     def sync():
-        current().result(current().spawn("fetch", fetch.message()))
+        try:
+            current().result(current().spawn("fetch", fetch.message()))
+        except taskmq.TaskFailed as error:
+            raise RuntimeError("the page is missing") from error
 
     parent, successor = sync.enqueue(), sync.enqueue()
     with app.worker():

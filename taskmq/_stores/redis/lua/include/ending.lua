@@ -7,6 +7,7 @@
 --                      A member is "id:serial:queue"
 -- orders               ZSET of the pending endings of the kind "order", by their next check. Members as above
 -- deaths:<q>           ZSET of the pending endings of the kind "death", by the end of their leases. Members as above
+-- reports:<q>          exists while the hook `aborted` is declared for the queue
 -- dead:<q>             ZSET of the ids of dead letters, by the time of failure
 -- leases:<q>           ZSET of lease members (format.lua), by expiry time
 -- key:<len>:<q>:<key>  an idempotency key: "task id\ncontent digest\nexpiry time, or nothing"
@@ -155,11 +156,17 @@ function endings.end_retention(queue, task)
   return false
 end
 
--- Return whether a task that finishes like this must be reported. Port of aborted.is_aborted.
-local function must_report(task, state, outcome)
-  if not string.find(task.texts.tags or '', REPORT, 1, true) then return false end
-  if state == 'F' then return sub(outcome, -#DIED) == DIED or sub(outcome, -#SKIPPED) == SKIPPED end
-  return not outcome
+function endings.has_aborted_hook(queue)
+  if queue.reports == nil then queue.reports = redis.call('EXISTS', queue_key('reports', queue.name)) == 1 end
+  return queue.reports
+end
+
+-- Return whether a task that finishes like this must be reported. Port of aborted.is_aborted and is_reportable.
+local function must_report(queue, task, state, outcome)
+  local is_lost = state == 'F' and (sub(outcome, -#DIED) == DIED or sub(outcome, -#SKIPPED) == SKIPPED)
+  if outcome and not is_lost then return false end
+  if string.find(task.texts.tags or '', REPORT, 1, true) then return true end
+  return (not is_step(task.id) or sub(task.id, -6) == '000000') and endings.has_aborted_hook(queue)
 end
 
 -- ── pending endings ──
@@ -224,7 +231,7 @@ local function finish(queue, task, state, outcome, reports_death)
     block(queue, get_partition(queue, task.texts.partition), now + endings.ORDER_LEASE, task.seq)
   end
   if reports_death then delete_at = add_ending(task, 'death', now + endings.DEATH_LEASE) end
-  if state ~= 'S' and must_report(task, state, outcome) then delete_at = HELD end
+  if state ~= 'S' and must_report(queue, task, state, outcome) then delete_at = HELD end
   if task.numbers.key_life == 1 then
     task_key.free(task)
   elseif retention == 0 and delete_at > now then -- the key ends with the record's retention, although that is kept

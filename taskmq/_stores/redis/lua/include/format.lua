@@ -323,7 +323,7 @@ end
 -- ── the tag index ──
 --
 -- tagged  ZSET with an entry for each tag of each task: the tag as a JSON string, followed by the id. All scores are 0.
---         The tag of aborted tasks is omitted, because an app with that hook adds it to every task
+--         The tag of aborted tasks is omitted, because 2.0 added it to every task of an app with that hook
 -- seq     the last seq, in decimal. A leading "0" marks the index as complete, and a leading "+" as being rebuilt
 --         (index_tags.lua). Older versions ignore the mark, and remove it when they store a task without indexing it
 

@@ -1,0 +1,108 @@
+"""An error of use fails its task at the first attempt, in a worker and in a sandbox."""
+
+import asyncio
+
+import pytest
+
+from taskmq import App, Dead, EncryptionError, InvalidArgument, QueueFull, Retry, TaskState, current
+from taskmq.testing import Sandbox
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.simulated
+
+
+@pytest.fixture
+def app():
+    with App("memory://") as app:
+
+        @app.task(name="charge", key=lambda invoice, **_: invoice)
+        def charge(invoice: int, amount: int) -> None:
+            if amount < 0:
+                raise Dead("a negative amount")
+
+        yield app
+
+
+def conflict_keys(charge):
+    charge.enqueue(1, 10)
+    charge.enqueue(1, 20)
+
+
+def conflict_in_group(charge):
+    try:
+        conflict_keys(charge)
+    except Exception as error:
+        raise ExceptionGroup("several", [OSError(), error]) from None
+
+
+def conflict_in_checkpoint(charge):
+    current().using(retry=Retry(max_attempts=5)).checkpoint("charge", conflict_keys, charge)
+
+
+MISTAKES = {
+    "key": (conflict_keys, "IdempotencyConflict"),
+    "group": (conflict_in_group, "ExceptionGroup"),
+    "checkpoint": (conflict_in_checkpoint, "IdempotencyConflict"),
+    "argument": (lambda charge: charge.enqueue("one", 10), "InvalidArgument"),
+    "step": (lambda charge: charge.step(1, 10), "a step cannot keep the key of charge"),
+    "wait": (lambda charge: charge.enqueue(1, 10).result(), "waits for the result of a task"),
+    "child": (lambda charge: current().result(current().spawn("a", charge.message(1, -1))), "TaskFailed"),
+    "expired child": (
+        lambda charge: current().result(current().spawn("a", charge.using(delay=9, expires=1).message(1, 1))),
+        "TaskFailed",
+    ),
+}
+
+
+def run_for_an_hour(app, place, handler):
+    if place == "sandbox":
+        with Sandbox(app) as sandbox:
+            handle = handler.enqueue()
+            sandbox.run("1h", raise_errors=False)
+            return handle.info()
+    with app.worker(concurrency=2):
+        handle = handler.enqueue()
+        until(lambda: handle.state().terminal)
+        return handle.info()
+
+
+@pytest.mark.parametrize("place", ["worker", "sandbox"])
+@pytest.mark.parametrize("mistake", MISTAKES)
+def test_error_of_use_is_not_retried(app, place, mistake):
+    call, error = MISTAKES[mistake]
+    info = run_for_an_hour(app, place, app.task(name="sale")(lambda: call(app.handlers["charge"])))
+    assert (info.state, info.attempt) == (TaskState.FAILED, 1)
+    assert error in info.error
+
+
+def test_blocking_call_in_a_coroutine_is_not_retried(app):
+    @app.task(name="sale")
+    async def sale():
+        await asyncio.sleep(0)
+        app.handlers["charge"].enqueue(1, 10).result(timeout=5)
+
+    info = run_for_an_hour(app, "sandbox", sale)
+    assert (info.attempt, "would stop the worker's event loop" in info.error) == (1, True)
+
+
+@pytest.mark.parametrize(
+    "error", [ValueError(), EncryptionError("no key"), QueueFull("full", queue="q", max_queued=1, queued=1)]
+)
+def test_other_errors_are_retried(app, error):
+    @app.task(name="sale", retry=Retry(max_attempts=3))
+    def sale():
+        raise error
+
+    assert run_for_an_hour(app, "sandbox", sale).attempt == 3
+
+
+def test_sandbox_lets_a_handler_wait_for_another_queue(app):
+    sale = app.task(name="sale", queue="sales")(lambda: app.handlers["charge"].enqueue(1, 10).result())
+    assert run_for_an_hour(app, "sandbox", sale).state is TaskState.SUCCEEDED
+
+
+def test_step_with_a_constant_key_is_rejected(app):
+    report = app.task(name="report", key="daily")(lambda: None)
+    with pytest.raises(InvalidArgument, match=r"using\(key=None\)"):
+        report.step()
+    assert [step.key for step in app.start(report.using(key=None).step()).steps()] == [None]
