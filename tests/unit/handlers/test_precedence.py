@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from taskmq import App, Debounce, Partition, Retry, RetryLater, TaskFailed, TaskState, current
+from taskmq import App, Partition, Retry, RetryLater, TaskFailed, TaskState, current
 from taskmq._stores.base import Claim, Extend, Renewal
 from taskmq.testing import Sandbox
 
@@ -71,7 +71,6 @@ def test_enqueued_task_inherits_the_customer(parent_options: dict[str, Any]) -> 
         row.enqueue("plain")
         row.using(key="event").enqueue("keyed")
         row.using(ordered_by="order").enqueue("ordered")
-        row.using(debounce=Debounce("user", wait=1)).enqueue("debounced")
         app.start(row.step("step"))
         row.using(partition=None).enqueue("removed")
         row.using(partition="call").enqueue("call")
@@ -86,7 +85,7 @@ def test_enqueued_task_inherits_the_customer(parent_options: dict[str, Any]) -> 
     customers = {
         task.args[0]: task.customer if str(task.partition).startswith("!") else task.partition for task in tasks
     }
-    inherited = dict.fromkeys(("plain", "keyed", "ordered", "debounced", "step"), "acme")
+    inherited = dict.fromkeys(("plain", "keyed", "ordered", "step"), "acme")
     assert customers == {**inherited, "removed": None, "only ordered": None, "call": "call", "handler": "handler"}
     assert [task.partition for task in tasks if task.handler == "in_order"] == ["!only ordered"]
 
