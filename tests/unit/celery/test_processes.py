@@ -55,6 +55,11 @@ def crash(name):
 def crash_again(name):
     crash(name)
 
+@app.task(bind=True, retry_on_worker_lost=True, max_retries=2, default_retry_delay=0.1)
+def crash_always(self):
+    note(f"retry {self.request.retries}")
+    os._exit(1)
+
 @app.task
 def wait_for_release():
     note("waiting")
@@ -88,6 +93,7 @@ def test_time_limits_crashes_and_terminate_behave_as_in_celery(tmp_path: Path) -
                 sleep.apply_async(["hard"], time_limit=0.5, link_error=on_error.s()),
                 crash.delay("once"),
                 crash_again.delay("twice"),
+                crash_always.delay(),
             ]
             print(*map(outcome, results))
             doomed = sleep.delay("doomed")
@@ -97,7 +103,15 @@ def test_time_limits_crashes_and_terminate_behave_as_in_celery(tmp_path: Path) -
             print(outcome(doomed))
         """)
         until(lambda: {"terminated True", "hard: TimeLimitExceeded"} <= set(project.lines()))
-    assert output.split() == ["str", "TimeLimitExceeded", "WorkerLostError", "NoneType", "TaskRevokedError"]
+    assert output.split() == [
+        "str",
+        "TimeLimitExceeded",
+        "WorkerLostError",
+        "NoneType",
+        "WorkerLostError",
+        "TaskRevokedError",
+    ]
+    assert [line for line in project.lines() if line.startswith("retry")] == ["retry 0", "retry 1", "retry 2"]
     assert [project.lines().count(line) for line in ("once", "twice", "ready", "shutdown")] == [1, 2, 1, 1]
     assert project.lines().count("process") >= 2
 

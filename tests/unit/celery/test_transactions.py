@@ -1,4 +1,4 @@
-"""Celery tasks that are revoked or awaited inside the Django transaction that sent them."""
+"""Celery tasks that are sent, revoked or awaited inside a Django transaction."""
 
 import pytest
 
@@ -35,7 +35,7 @@ from proj import app, delegate, write
 from taskmq import ConfigError
 
 with transaction.atomic():
-    revoked = write.apply_async(["revoked"])
+    revoked = write.apply_async(["revoked"], countdown=2)
     revoked.revoke()
     app.control.revoke(None)
     write.delay("committed")
@@ -45,7 +45,8 @@ with transaction.atomic():
     except ConfigError as error:
         print(error)
 with transaction.atomic():
-    write.delay("rolled back")
+    write.delay("despite the rollback")
+    write.delay_on_commit("rolled back")
     transaction.set_rollback(True)
 delegate.delay().get(timeout=30, interval=0.05)
 write.delay("last").get(timeout=60, interval=0.05)
@@ -63,4 +64,5 @@ def test_revoked_task_never_runs_and_awaited_task_runs_once(tmp_path, vendor, re
         awaited_reply, revoked_state = project.script(CALLER).splitlines()
     assert awaited_reply.startswith(reply)
     assert revoked_state == "REVOKED"
-    assert sorted(project.lines()) == ["awaited", "committed", "last", "replacement"]
+    sent_immediately = [] if vendor == "sqlite" else ["despite the rollback"]
+    assert sorted(project.lines()) == ["awaited", "committed", *sent_immediately, "last", "replacement"]
