@@ -68,6 +68,14 @@ def test_debounced_task_moves_although_a_newer_call_has_its_key(taskmq: Taskmq, 
     assert new.get(second).args == [3]
 
 
+def test_move_takes_its_namespace_from_the_environment(taskmq: Taskmq, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TASKMQ_NAMESPACE", "shop")
+    with App(OLD) as old, App(NEW) as new:
+        task_id = send(old)
+        assert taskmq(*MOVE).out == "moved 1, schedules 0\n"
+        assert new.get(task_id).state == "QUEUED"
+
+
 def test_move_to_memory_is_rejected(taskmq: Taskmq, old: App) -> None:
     task_id = send(old)
     ran = taskmq("move", "--from", OLD, "--to", "memory://")
