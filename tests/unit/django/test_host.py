@@ -181,6 +181,38 @@ def test_instrumented_celery_task_is_one_event(tmp_path, options):
     assert [event["exception"]["values"][-1]["type"] for event in events(project)] == ["ZeroDivisionError"]
 
 
+def test_command_accepts_djangos_settings_after_its_name(tmp_path):
+    output = sqlite_project(tmp_path).script(
+        SETUP
+        + """
+from django.core.management import execute_from_command_line
+
+divide.enqueue()
+execute_from_command_line(["manage.py", "taskmq", "status", "--settings", "settings", "--json", "--pythonpath=."])
+"""
+    )
+    assert '"default"' in output
+
+
+@pytest.mark.parametrize(
+    ("engine", "options", "concurrency"),
+    [("postgresql", {}, 32), ("postgresql", {"pool": True}, 100), ("sqlite3", {}, 100)],
+)
+def test_default_concurrency_leaves_connections_for_the_site(tmp_path, engine, options, concurrency):
+    output = sqlite_project(tmp_path).script(
+        SETUP
+        + f"""
+from django.db import connections
+from taskmq.django import get_app
+
+connections.settings["other"] = {{"ENGINE": "django.db.backends.{engine}", "OPTIONS": {options}}}
+workers = get_app().worker(pool="asyncio"), get_app().worker(pool="asyncio", concurrency=200)
+print(*(worker.options.concurrency for worker in workers), workers[0].options.aging_priority)
+"""
+    )
+    assert output.split() == [str(concurrency), "200", "4"]
+
+
 def test_call_command_returns_and_leaves_the_app_open(tmp_path):
     output = sqlite_project(tmp_path).script(
         SETUP

@@ -4,7 +4,8 @@
 -- ARGV   3 limit   4 lease   5 worker (JSON)   6 batch (12 hex digits)
 --        7 "1" if tasks with a limit may be claimed
 --        8 the number of handlers that the worker runs; "-1" for all, "-2" for all but the one that follows, etc.
---        9 "0", or "1" if a digest replaces the names of many queues (subscribe.lua)
+--        9 "0", or "1" if a digest replaces the names of many queues (subscribe.lua). Claim.aging_priority follows
+--          unless it is 0
 --        10 the plan: "", or "heads" for no runs; in a cluster also "peek", or the choice made (general_claim.lua).
 --           " handler=size;" follows for each batch handler
 --        11 the latest expiry time of the leases to reap, or "" for all
@@ -116,7 +117,7 @@ local function peek(names, candidates, n, has_more)
   for i = 1, #picks / 2 do
     local member, view = picks[2 * i - 1], picks[2 * i]
     if i <= heads then
-      bands[i], position[view] = view.c.aging and '0' or priority_in(member), i
+      bands[i], position[view] = view.c.aging and int_text(view.c.aging) or priority_in(member), i
     else
       followers[#followers + 1] = position[view] .. ','
     end
@@ -134,7 +135,8 @@ end
 -- @body
 
 local claim_limit, lease, worker, batch = tonumber(ARGV[3]), tonumber(ARGV[4]), ARGV[5], ARGV[6]
-local takes_limited_tasks, handlers, has_digest = ARGV[7] == '1', tonumber(ARGV[8]), ARGV[9] ~= '0'
+local takes_limited_tasks, handlers, has_digest = ARGV[7] == '1', tonumber(ARGV[8]), byte(ARGV[9]) ~= 48 -- '0'
+local aging_band = (byte(ARGV[9], 2) or 48) - 48
 local plan_text, reap_until, first_handler = ARGV[10], tonumber(ARGV[11]), 12
 local first_queue = first_handler + handler_count(handlers)
 
@@ -143,7 +145,7 @@ if not has_digest then
   names = #ARGV == first_queue and {ARGV[first_queue]} or without_repeats(ARGV, first_queue)
 elseif many_queues.is_known(ARGV[first_queue]) then
   local runs_all_tasks = handlers == -1 and takes_limited_tasks and handler_pauses.names() == NONE
-  names, unopened, next_due_at = many_queues.open(ARGV[first_queue], claim_limit, runs_all_tasks)
+  names, unopened, next_due_at = many_queues.open(ARGV[first_queue], claim_limit, runs_all_tasks, aging_band)
   local claimed = #names <= claim_limit and not queue_list[1]
     and fast_path.claim(ARGV, 3, #ARGV, nil, names, unopened)
   if claimed then
@@ -184,7 +186,7 @@ for i = 1, #names do
   end
   sync(queue)
   if not queue.paused then
-    local candidate = queue_candidate(queue, queue.runs, page)
+    local candidate = queue_candidate(queue, queue.runs, page, aging_band)
     candidates[#candidates + 1], candidates.gated = candidate, candidates.gated or candidate.gated
   end
 end

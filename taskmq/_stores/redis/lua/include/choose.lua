@@ -6,7 +6,7 @@
 --   name, weight, served      the state for fairness between queues
 --   room                      how many more of its tasks may start; nil or false for no limit
 --   taken                     how many of its tasks were picked
---   best(c)                   returns whether there is a next head, and sets `band` to its priority (0 if aging)
+--   best(c)                   returns whether there is a next head, and sets `band` to its priority (the claim's if aging)
 --   take(c)                   picks that head, and returns its ready member and its view
 --   follow(c, view, spec, n)  picks the next task of an ordered partition whose head was picked; returns it or nil.
 --                             For a batch, the task must have this spec, and n more are wanted

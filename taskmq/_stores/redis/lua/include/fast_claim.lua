@@ -20,7 +20,7 @@ Candidate.__index = Candidate
 function Candidate.best(queue)
   queue.head = fast_queue.next_ready(queue, queue.page_size)
   if not queue.head then return false end
-  queue.band = queue.settings.aging > 0 and 0 or byte(queue.head) - 48 -- '0'
+  queue.band = queue.settings.aging > 0 and Candidate.aging_band or byte(queue.head) - 48 -- '0'
   return true
 end
 
@@ -272,7 +272,7 @@ end
 function fast_path.claim(ARGV, first, last, settled_values, opened, unopened)
   local limit_text, lease, worker, batch, takes_limits, handlers, digest, plan_text = unpack(ARGV, first, first + 7)
   local runs_all_tasks = takes_limits == '1' and handlers == '-1'
-  if not runs_all_tasks or (digest ~= '0' and not opened) or plan_text == 'peek' then return nil end
+  if not runs_all_tasks or (digest ~= '0' and byte(digest) ~= 48 and not opened) or plan_text == 'peek' then return nil end
   local plan, names = slot_name and plans.of(plan_text), opened or distinct_names(ARGV, first + 9)
   local claim_limit = plan and plan.heads or to_number(limit_text)
   if claim_limit < 1 or claim_limit + (plan and plan.followers or 0) > MAX_FAST_TASKS then return nil end
@@ -290,6 +290,7 @@ function fast_path.claim(ARGV, first, last, settled_values, opened, unopened)
     end
   end
 
+  Candidate.aging_band = digest == '0' and 0 or (byte(digest, 2) or 48) - 48
   partition_state.begin()
   fast_limits.begin()
   local page_size = names[2] and min(claim_limit, floor(claim_limit / #names) + 2) or claim_limit

@@ -236,7 +236,7 @@ function Candidate.best(candidate)
     park_head(candidate, view)
     view = first_view(candidate)
   end
-  if view then candidate.band = candidate.aging and 0 or tonumber(priority_in(view.members[view.at + 1])) end
+  if view then candidate.band = candidate.aging or tonumber(priority_in(view.members[view.at + 1])) end
   return view ~= nil
 end
 
@@ -285,10 +285,11 @@ function Candidate.take_line(candidate, n)
   return picks
 end
 
-local function queue_candidate(queue, runs, page)
+-- The candidate's field `aging` is its band if the queue is an aging one, and otherwise false.
+local function queue_candidate(queue, runs, page, aging_band)
   local is_late = has_late_timer(queue, 'expiring')
     or (queue.flows > 0 and (has_late_timer(queue, 'delayed') or steps.unopened_releases()[1] ~= nil))
-  local aging, gated = queue.aging > 0, queue.limited or runs or is_late
+  local aging, gated = queue.aging > 0 and aging_band, queue.limited or runs or is_late
   local candidate = setmetatable({
     q = queue, name = queue.name, weight = queue.weight, served = queue.served, room = room(queue), taken = 0,
     gated = gated, band = 0, is_line = queue.flows == 0 and not gated, runs = runs, page = page, aging = aging,

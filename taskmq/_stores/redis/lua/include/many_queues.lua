@@ -70,7 +70,7 @@ local function load(digest)
   return ranking
 end
 
--- Return the priority of a queue's first task, or nil if it has none.
+-- Return the priority of a queue's first task, or nil if it has none. `aging` is the band of an aging queue.
 local function band_of(name, queue_state, aging)
   local band
   for spec = 1, #queue_state.specs do
@@ -82,7 +82,7 @@ local function band_of(name, queue_state, aging)
       if turn then band = max(band or 0, aging and 0 or 9 - floor(tonumber(turn) / PRIORITY_STEP)) end
     end
   end
-  return band and aging and 0 or band
+  return band and aging or band
 end
 
 local function rank_queue(ranking, name, conf, state, served)
@@ -90,7 +90,7 @@ local function rank_queue(ranking, name, conf, state, served)
   if not (queue_state and queue_state.live) then return end
   if not queue_state.ranked then ranking.unmarked[name] = state end
   local settings = settings_of(conf or '')
-  local band, due_at = band_of(name, queue_state, settings.aging > 0), queue_state.due
+  local band, due_at = band_of(name, queue_state, settings.aging > 0 and ranking.aging_band), queue_state.due
   -- an empty queue is opened to retire it
   if queue_state.limited or settings.rate or not (band or due_at) then due_at = 0 end
   if queue_state.flows > 0 and set_aside.has_tasks(name) then due_at = 0 end
@@ -252,9 +252,10 @@ end
 
 -- Return the queues of a set to open for a claim of n, the best unopened queue, and a time at which something may
 -- become due in the unopened ones. The ranking applies only if the claim accepts every task (takes_all).
-function many_queues.open(digest, n, takes_all)
+function many_queues.open(digest, n, takes_all, aging_band)
   if not takes_all then return live_queues(digest) end
   local ranking = load(digest)
+  ranking.aging_band = aging_band or 0
   refresh(ranking)
   local names, unopened = first_in_turn(ranking, n)
   local next_due_at
