@@ -14,6 +14,8 @@ from taskmq._handlers.respelling import Shape, parts_by_key, respell, unknown_al
 from taskmq._utils.field_types import Member, walk
 
 _CONSTRAINT_MODULES = ("pydantic", "annotated_types")
+_ONLY_STRINGS = r'[\[{](?:"[^"\\]*+"[,:]?+)*+[\]}]'
+_ANY_FRACTION = r"(?:^|[:,\[])\s*+-?\d++[.eE]"
 _SIMPLE_MODULES = frozenset({"builtins", "datetime", "decimal", "uuid"})
 
 
@@ -50,11 +52,13 @@ def _reader_for(kind: Any) -> Callable[[bytes], Any]:
     has_new_names = any(key != name for key, name in aliases.items())
     if not (has_new_names or _has_decimal(kind)):
         return validate
-    if has_new_names or "root" in decimal_keys or not all(key.isascii() and key.isidentifier() for key in decimal_keys):
+    if has_new_names:
         return lambda data: validate(respell(data, shape))
     # taskmq writes a Decimal as a string, so its own JSON needs no change.
-    find_number = re.compile(rf'"(?:{"|".join(decimal_keys)})"\s*:\s*[^\s"n]'.encode()).search
-    return lambda data: validate(respell(data, shape) if not decimal_keys or find_number(data) else data)
+    has_simple_keys = all(key != "root" and key.isascii() and key.isidentifier() for key in decimal_keys)
+    under_key = rf'"(?:{"|".join(decimal_keys)})"\s*+:\s*+(?!"|null|{_ONLY_STRINGS})'
+    find_number = re.compile((under_key if decimal_keys and has_simple_keys else _ANY_FRACTION).encode()).search
+    return lambda data: validate(respell(data, shape) if find_number(data) else data)
 
 
 def _has_decimal(annotation: Any, *, in_classes: bool = True) -> bool:

@@ -83,6 +83,10 @@ def send(route, names, value, keys=()):
     return arrived[0] if arrived else REJECTED, stored
 
 
+def without_tuples(value):
+    return repr(value).replace(",)", ")").translate(str.maketrans("()", "[]"))
+
+
 def test_value_arrives_equal_or_is_rejected(tmp_path):
     counts = Counter()
 
@@ -91,11 +95,11 @@ def test_value_arrives_equal_or_is_rejected(tmp_path):
     def check(case, route):
         names = load(case, tmp_path)
         arrived, _ = send(route, names, value := names["VALUE"])
-        assert arrived is REJECTED or repr(arrived) == repr(value)
-        is_simple = (
-            "|" not in case.annotation + case.definitions and "Checked" not in case.annotation + case.definitions
-        )
-        assert arrived is not REJECTED or not is_simple
+        source = case.annotation + case.definitions
+        if "Checked" in source:  # JSON data has no tuples
+            assert arrived is REJECTED or without_tuples(arrived) == without_tuples(value)
+        else:
+            assert repr(arrived) == repr(value) or (arrived is REJECTED and "|" in source)
         counts[arrived is REJECTED] += 1
 
     check()

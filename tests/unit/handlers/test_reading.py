@@ -58,6 +58,10 @@ class Refunded(pydantic.BaseModel):
     amount: Decimal
 
 
+class Prices(pydantic.BaseModel):
+    prices: list[Decimal]
+
+
 class User(pydantic.BaseModel):
     user_id: int = pydantic.Field(serialization_alias="userId")
 
@@ -111,6 +115,8 @@ def read(annotation, json, method="decode"):
         (list[float] | list[int], "[1]", [1]),
         (Event, f'{{"kind": "refunded", "amount": {EXACT}}}', Refunded(kind="refunded", amount=EXACT)),
         (Row, f'[{{"kind": "paid", "amount": {EXACT}}}]', Row(Paid(kind="paid", amount=EXACT))),
+        (Prices, f'{{"prices": ["1",{EXACT}]}}', Prices(prices=[Decimal(1), EXACT])),
+        (pydantic.RootModel[list[Decimal]], f"[{EXACT}]", pydantic.RootModel[list[Decimal]]([EXACT])),
         (Payment, '{"method": {"number": "1"}}', Payment(Card("1"))),
         (Wrapped, '{"type": "Wrapped", "theMethod": {"iban": "DE02"}}', Wrapped(Bank("DE02"))),
         (list[User], '[{"userId": 7}, {"user_id": 8}]', [User(user_id=7), User(user_id=8)]),
