@@ -7,13 +7,20 @@ Features act in the order of this file, so those that end an attempt or delete r
 
 from __future__ import annotations
 
+import json
 import logging
+import sqlite3
+from contextlib import closing
+from dataclasses import asdict
 from datetime import UTC, datetime
 from itertools import groupby, pairwise
 
 from taskmq import Dead, Debounce, Defer, Partition, Retry, RetryLater, TaskState, current
+from taskmq._app.inbox.conversion import InboxConverter
+from taskmq._app.inbox.schema import create_statements
 from taskmq._jobs.workflows.runtime import with_retention
 from taskmq._model.message import DAY
+from taskmq.options import TaskOptions
 from tests.system.pairs.scenario import OTHER_QUEUE, QUEUE, REGULAR_TASKS, SECRET, WAIT, EncryptedItem, Feature
 
 HOUR = 3600
@@ -219,6 +226,63 @@ class Transaction(Feature):
 
     def check(self):
         assert not self.scenario.runs_of("rolled-back")
+
+
+class Inbox(Feature):
+    """Enqueueing from SQL"""
+
+    page = "inbox.md"
+    own_task = "row"
+    _options = None
+
+    @property
+    def app_settings(self):
+        return {"inbox": "inbox", "inbox_url": f"sqlite:///{self.scenario.backend.folder}/inbox.db?synchronous=off"}
+
+    def register(self, app):
+        """Give the row those options of the other features that a handler can declare."""
+        for handler in app.handlers.values():
+            handler._framework_options = lambda *_: self._options
+        if self.scenario.release == 1:
+            app._open_inbox().close()  # a worker's check of the store
+            self._execute(*((statement,) for statement in create_statements("sqlite", "inbox")))
+
+    def _execute(self, *calls):
+        with closing(sqlite3.connect(self.scenario.backend.folder / "inbox.db")) as connection, connection:
+            return [connection.execute(*call).fetchall() for call in calls][-1]
+
+    def _insert(self, call):
+        self._options = {name: value for name, value in call.options.items() if name in TaskOptions.__annotations__}
+        run_after = datetime.fromtimestamp(self.scenario.backend.now() + call.options.get("delay", 0), UTC)
+        values = (
+            call.task.name,
+            json.dumps([asdict(call.item)]),
+            run_after.isoformat() if "delay" in call.options else None,
+        )
+        self._execute(("INSERT INTO inbox (handler, arguments, run_after) VALUES (?, ?, ?)", values))
+
+    def submit(self, name, proceed):
+        """Only a call can have some features, so their tasks come as calls of an app with an inbox."""
+        if name != self.own_task or self.scenario.uses(Schedule, ExternalId, Headers, Tags, Erasing):
+            proceed(name)
+        elif self.is_on:
+            proceed(name, insert_row=self._insert)
+
+    def operate(self):
+        if self.is_on:
+            with closing(self.scenario.app._open_inbox()) as table:
+                converter = InboxConverter(self.scenario.app, table, rejection_delay=0.0)
+                while converter.convert_batch():
+                    pass
+
+    def check(self):
+        scenario = self.scenario
+        names = [run.name for run in scenario.runs]
+        assert self.own_task in names
+        assert self._execute(("SELECT error FROM inbox",)) == []
+        assert scenario.batch_size or sum(run.is_complete for run in scenario.runs_of(self.own_task)) == 1
+        if scenario.uses(OrderedPartition) and not scenario.uses(Delay, Debouncing, Priority, Schedule):
+            assert names.index(self.own_task) < names.index("b")
 
 
 class IdempotencyKey(Feature):

@@ -57,6 +57,7 @@ _RABBITMQ = {
     f.Debouncing: "does not support debounce",
     f.Replacing: "does not support replace=True",
     f.FailedRetention: "does not support failed_retention",
+    f.Inbox: "an inbox cannot feed",
     f.Hold: 'does not support on_dead="hold"',
     f.Cancellation: "cannot cancel a task",
     f.AbortedHook: 'cannot call the hook "aborted"',
@@ -86,6 +87,7 @@ STORES: dict[str, dict[type[Feature], str]] = {
         f.Schedule: "does not support schedules",
         f.AbortedHook: 'cannot call the hook "aborted"',
         f.Replacing: "does not support replace=True",
+        f.Inbox: "an inbox cannot feed",
         f.Erasing: "a token cannot delete them",
     },
 }

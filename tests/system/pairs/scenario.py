@@ -311,12 +311,16 @@ class Scenario:
         as_workflow: bool = False,
         at: datetime | None = None,
         connection: Any = None,
+        insert_row: Callable[[Call], None] | None = None,
         details: dict[str, str] = {},  # noqa: B006  # never changed
     ) -> None:
-        """Enqueue a task, start it as a workflow, or schedule it."""
+        """Enqueue a task, start it as a workflow, schedule it, or pass its call to ``insert_row``."""
         details = {key: value for feature in self.features for key, value in feature.details().items()} | details
         call = self._build_call(self.item_type(name, details=details))
         options = {key: value for feature in self.active for key, value in feature.entry_options(name).items()}
+        if insert_row is not None:
+            insert_row(Call(call.task, call.options | options, call.item))
+            return
         if as_workflow:
             last_step = self.app.handlers["echo"].step(call.step())
             if at is None:

@@ -6,6 +6,7 @@ python -m tests.system.simulation --seeds 0-99            these seeds
 python -m tests.system.simulation --seeds 17 -v           one seed with its whole history and the workers' log
 python -m tests.system.simulation --programs              generated long tasks, which must follow the replay rule
 python -m tests.system.simulation --floods                orders whose tasks become due or runnable in a flood
+python -m tests.system.simulation --inbox                 orders whose tasks arrive as inbox rows and as calls
 python -m tests.system.simulation --jobs                  jobs that are stopped or retried at any level
 python -m tests.system.simulation --operation cancel      fail the n-th store call of these operations, for every n
 """
@@ -38,6 +39,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--features", default="", help="the features of most tasks, such as Child,Cancellation")
     parser.add_argument("--programs", action="store_true", help="run generated long tasks instead of features")
     parser.add_argument("--floods", action="store_true", help="run floods of due tasks and steps instead of features")
+    parser.add_argument("--inbox", action="store_true", help="run inbox rows and calls instead of features")
     parser.add_argument("--jobs", action="store_true", help="run jobs of steps and children instead of features")
     parser.add_argument("--promise", help="report only this promise")
     parser.add_argument("--operation", metavar="PREFIX", help="an operation of operations.py, or all")
@@ -70,7 +72,7 @@ def main() -> int:
     instrumentation.install()
     from tests.system.simulation import operations, promises, seeds
     from tests.system.simulation.features import FEATURES
-    from tests.system.simulation.scenario import scenario_of, with_floods, with_jobs, with_programs
+    from tests.system.simulation.scenario import scenario_of, with_floods, with_inbox, with_jobs, with_programs
 
     features = [name for name in options.features.split(",") if name]
     for name in sorted(set(features) - set(FEATURES)):
@@ -91,6 +93,8 @@ def main() -> int:
             focus, scenarios = f"{focus}--programs ", map(with_programs, scenarios)
         if options.floods:
             focus, scenarios = f"{focus}--floods ", map(with_floods, scenarios)
+        if options.inbox:
+            focus, scenarios = f"{focus}--inbox ", map(with_inbox, scenarios)
         if options.jobs:
             focus, scenarios = f"{focus}--jobs ", map(with_jobs, scenarios)
         runs = ((f"{focus}--seeds {scenario.seed}", run(scenario)) for scenario in scenarios)

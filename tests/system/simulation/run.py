@@ -29,6 +29,7 @@ from tests.system.simulation.celery_tasks import HANDLERS as CELERY_HANDLERS
 from tests.system.simulation.celery_tasks import CeleryProgram, choose_calls
 from tests.system.simulation.generated_handlers import GeneratedHandlers
 from tests.system.simulation.history import STORE, History, Incident, TaskSpec, WorkerProcess
+from tests.system.simulation.inbox_rows import Inbox
 from tests.system.simulation.network import Connection, Network
 from tests.system.simulation.operators import PASSWORD, Operator, Producer
 from tests.system.simulation.runtime import Process, SimulatedThread, World
@@ -63,6 +64,7 @@ class Run:
         self._listed = threading.Condition()
         self.celery = CeleryProgram(self) if scenario.has_celery_tasks else None
         self.generated = GeneratedHandlers(self) if scenario.programs else None
+        self.inbox = Inbox(self) if scenario.has_inbox else None
         self.inspector = self._app_with_handlers(2, is_worker=False)
         """The app of the checks, which no incident affects."""
         self.inspector._store = open_store(url, clock=SystemClock())
@@ -89,6 +91,8 @@ class Run:
             producers.append(self._start_client("family", partial(families.produce, self)))
         if scenario.has_floods:
             producers.append(self._start_client("flood", partial(floods.produce, self)))
+        if self.inbox is not None:
+            producers.append(self._start_client("inbox", self.inbox.produce))
         if scenario.job_count:
             producers.append(self._start_client("jobs", partial(jobs.produce, self)))
         self._cause_incidents()
@@ -110,6 +114,8 @@ class Run:
             families.add_handlers(app, self)
         if self.scenario.has_floods:
             floods.add_handlers(app, self)
+        if self.inbox is not None:
+            self.inbox.add_to(app)
         if self.scenario.job_count:
             jobs.add_handlers(app, self)
         return app

@@ -63,6 +63,7 @@ class Scenario:
     fault: CallFault | None = None
     fan_out: FanOut | None = None
     has_floods: bool = False
+    has_inbox: bool = False
     job_count: int = 0
     """The number of jobs that mix steps and children (jobs.py)."""
     internal_size: int | None = None
@@ -115,6 +116,11 @@ def with_floods(scenario: Scenario) -> Scenario:
     return replace(
         _without_workload(scenario), purged_partition=None, has_floods=True, internal_size=2 + scenario.seed % 2
     )
+
+
+def with_inbox(scenario: Scenario) -> Scenario:
+    """Replace the workload of a scenario with that of inbox_rows.py."""
+    return replace(_without_workload(scenario), purged_partition=None, has_inbox=True)
 
 
 def with_jobs(scenario: Scenario) -> Scenario:

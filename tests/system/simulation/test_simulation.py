@@ -98,6 +98,12 @@ def test_orders_hold_in_floods(store: str, seed: str) -> None:
     simulate(store, "--floods", "--seeds", size(seed, "0-5"))
 
 
+@pytest.mark.parametrize(("store", "seeds"), [("memory", "0-5"), ("sqlite", "6"), ("redis", "7"), ("postgresql", "8")])
+@extended
+def test_rows_and_calls_share_their_orders(store: str, seeds: str) -> None:
+    simulate(store, "--inbox", "--seeds", size(seeds, "0-19"))
+
+
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [
@@ -137,6 +143,6 @@ def test_seed_repeats_exactly(store: str) -> None:
 
 
 def test_fixed_seeds_use_every_feature() -> None:
-    assert {feature.__name__ for feature in PAIR_FEATURES} <= set(FEATURES)
+    assert {feature.__name__ for feature in PAIR_FEATURES} <= {*FEATURES, "Inbox"}  # that one has --inbox
     specs = [spec for seed in range(100) for _, spec in scenario_of(seed, "sqlite").tasks]
     assert {name for spec in specs for name in spec.features} == set(FEATURES)
