@@ -35,6 +35,14 @@ def test_fan_out_inherits_the_customer(app):
     assert positions(app, "row") == [(None, "acme")]
 
 
+def test_decorator_without_a_partition_stops_the_inheritance(app):
+    row = define(app, "row", lambda: None, partition=None)
+    fan_out = define(app, "fan_out", lambda: row.delay() and row.apply_async(partition="bolt") and None)
+    with load(app).worker():
+        get(fan_out.apply_async(partition="acme"))
+    assert set(positions(app, "row")) == {(None, None), (None, "bolt")}
+
+
 def test_every_task_of_a_chain_gets_its_customer_and_order(app):
     step, last = define(app, "step", lambda *_: 1), define(app, "last", lambda *_: 2)
     canvas = step.s() | step.s() | chord(group(step.s(), step.s()), step.s()) | last.s().set(ordered_by="own")
