@@ -391,10 +391,20 @@ def test_key_matches_a_call_that_was_stored_as_plaintext(tmp_path, options):
 
     url = f"sqlite:///{tmp_path}/tasks.db"
     with App(url) as old_app, App(url, encryption_keys=[KEY]) as new_app:
-        first = old_app.task(mail).using(key="7", **options).enqueue(["ada"])
+        old_mail, new_mail = old_app.task(mail), new_app.task(mail)
+        first = old_mail.using(key="7", **options).enqueue(["ada"])
+        workflow = old_app.start(old_mail.step(["ada"]), key="8")
         with old_app.worker() as worker:
             worker.drain(20)
-        new_mail = new_app.task(mail).using(key="7", **options)
-        assert new_mail.enqueue(["ada"]).id == first.id
+        assert new_mail.using(key="7", **options).enqueue(["ada"]).id == first.id
+        assert new_app.start(new_mail.step(["ada"]), key="8").id == workflow.id
         with pytest.raises(IdempotencyConflict):
-            new_mail.enqueue(["bob"])
+            new_mail.using(key="7", **options).enqueue(["bob"])
+        with pytest.raises(IdempotencyConflict):
+            new_app.start(new_mail.step(["bob"]), key="8")
+
+
+def test_handler_that_returns_none_may_have_a_result_from_complete():
+    def credit() -> None: ...
+
+    assert Signature("credit", credit).decode_result("booked") == "booked"
