@@ -7,7 +7,7 @@ from functools import wraps
 
 import msgspec
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from taskmq import App, EncryptionError, InvalidArgument, Retry, TaskState, current
@@ -25,7 +25,7 @@ from tests.unit.handlers.generated_annotations import (
 KEY = "A" * 43 + "="
 REJECTED = sentinel("REJECTED")
 ROUTES = ("argument", "step", "result", "checkpoint")
-EXAMPLE_COUNT = int(os.environ.get("TASKMQ_EXAMPLES", "120"))
+EXAMPLE_COUNT = int(os.environ.get("TASKMQ_EXAMPLES", "200"))
 examples = settings(
     max_examples=EXAMPLE_COUNT, derandomize=True, database=None, deadline=None, suppress_health_check=HealthCheck
 )
@@ -92,6 +92,7 @@ def test_value_arrives_equal_or_is_rejected(tmp_path):
 
     @examples
     @given(cases(PLAIN_LEAVES), st.sampled_from(ROUTES))
+    @example(PLAIN_LEAVES[-1], "step")
     def check(case, route):
         names = load(case, tmp_path)
         arrived, _ = send(route, names, value := names["VALUE"])
