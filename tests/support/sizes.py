@@ -34,7 +34,7 @@ CORE_SAMPLE = "core"
 
 _CORE_PATTERNS = (
     *(f"unit/{folder}/test_*.py" for folder in ("config", "cli/importer", "rules", "utils")),
-    *(f"unit/handlers/test_{name}.py" for name in ("context", "conversion", "signature", "values")),
+    *(f"unit/handlers/test_{name}.py" for name in ("context", "conversion", "reading", "signature", "values")),
     *(f"unit/app/test_{name}.py" for name in ("app", "bad_inputs", "handle", "orders_within_customers", "task")),
     "unit/app/inbox/test_conversion.py",
     "unit/celery/test_tasks.py",

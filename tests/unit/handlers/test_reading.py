@@ -6,7 +6,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from functools import wraps
 from importlib import import_module
-from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, NotRequired, TypedDict, Unpack
 
 import msgspec
 import pydantic
@@ -167,6 +167,30 @@ def test_json_that_matches_no_value_is_rejected(annotation, json, error):
 )
 def test_row_may_have_the_spellings_of_a_database(annotation, json, value):
     assert repr(read(annotation, json, "decode_row")) == repr(value)
+
+
+def test_unpacked_annotations_apply_to_each_argument():
+    class Options(TypedDict):
+        note: str
+        day: NotRequired[date]
+
+    def handler(*args: *tuple[int, date], **kwargs: Unpack[Options]): ...
+
+    signature = Signature("handler", handler)
+    args, kwargs = signature.encode((1, DAY), {"day": DAY})
+    assert bytes(kwargs) == b'{"day":{"$date":"2027-03-01"}}'  # as version 2.0 reads it
+    assert signature.decode(args, kwargs) == ([1, DAY], {"day": DAY})
+    foreign_json = msgspec.Raw(b'{"note": "2027-03-01", "day": "2027-03-01"}')
+    assert signature.decode(args, foreign_json)[1] == {"note": "2027-03-01", "day": DAY}
+    with pytest.raises(InvalidArgument, match="argument 'day"):
+        signature.encode((), {"day": "soon"})
+
+
+def test_annotations_that_are_no_types_take_json_data():
+    def handler[**P, *Ts](first: any, second: [int], third: tuple[*Ts], *args: P.args, **kwargs: P.kwargs): ...
+
+    signature, call = Signature("handler", handler), ([1, [2], (3, 4), 5], {"name": "six"})
+    assert signature.decode(*signature.encode(*call)) == call
 
 
 @pytest.fixture
