@@ -56,6 +56,7 @@ def test_retry_with_new_arguments_keeps_id_and_position(app: App) -> None:
             raise RetryLater(0, args=[name], kwargs={"number": number + 1}, attachment=f"é{number}", extra_attempt=True)
         return number
 
+    app.queue("default").configure(on_dead="continue")  # RabbitMQ cannot hold an order
     first, second = (page.using(ordered_by="x").enqueue(name) for name in "ab")
     with app.worker():
         assert (first.result(30), second.result(30)) == (2, 0)

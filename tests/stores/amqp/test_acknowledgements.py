@@ -110,6 +110,7 @@ def assert_no_task_returns(open_app):
 def test_tasks_that_finish_during_a_shutdown_do_not_return(open_app, kind):
     count, started_ids, may_finish = ORDERED_TASKS, [], threading.Event()
     with open_app() as app:
+        app.queue("default").configure(on_dead="continue")
 
         @app.task(name="send", retry=Retry(max_attempts=1 if kind == "last-attempt" else 3))
         def send():
@@ -142,6 +143,7 @@ def test_tasks_that_are_settled_just_before_the_store_closes_do_not_return(open_
 
 def test_tasks_that_are_settled_just_before_their_shard_is_released_do_not_return(open_app):
     with open_app() as app:
+        app.queue("default").configure(on_dead="continue")
         store = app.store
         for number in range(ORDERED_TASKS):
             app.ref("send").using(ordered_by=str(number)).enqueue()

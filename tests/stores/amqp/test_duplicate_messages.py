@@ -30,6 +30,7 @@ def store(app):
 
 @pytest.fixture
 def send(app):
+    app.queue("default").configure(on_dead="continue")
     return app.ref("send")
 
 

@@ -254,3 +254,15 @@ def test_settle_is_rejected_while_the_loss_of_a_shard_is_still_unnoticed(monkeyp
             assert main_lost.wait(20)
             assert app.store.settle(Settle(items=[Settlement(deliveries[0], Ack())])) == [False]
             app.store.flush()
+
+
+def test_order_is_rejected_unless_its_queue_continues_after_a_failure() -> None:
+    url, namespace = rabbitmq_server().url(), uuid.uuid4().hex
+    with closing(App(url, namespace=namespace, queues={"default": QueueConfig()})) as producer:
+        pack = producer.ref("pack", ordered_by="parcel-7")
+        with pytest.raises(InvalidArgument, match=r'cannot hold its order.* QueueConfig\(on_dead="continue"'):
+            pack.enqueue()
+        with closing(App(url, namespace=namespace, queues={"default": QueueConfig(on_dead="continue")})) as worker_app:
+            assert worker_app.queue("default").stats().ready == 0
+        pack.enqueue()
+        producer.store.flush()

@@ -82,6 +82,7 @@ def test_tasks_go_over_tls() -> None:
         open_store(url.partition("?")[0])
     ran: list[str] = []
     with App(url, namespace=uuid.uuid4().hex) as app:
+        app.queue("q").configure(on_dead="continue")
         task = app.task(name="work", queue="q")(ran.append)
         app.enqueue_many([task.message("a"), task.message("b" * 200_000), task.using(ordered_by="x").message("c")])
         with app.worker():

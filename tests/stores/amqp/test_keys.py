@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
+from taskmq import TaskState
 from tests.stores.amqp.real_time import RealTime
 from tests.stores.factories import rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
@@ -29,3 +32,12 @@ def test_enqueue_of_a_duplicate_changes_nothing(kit: RealTime) -> None:
     assert kit.store.get([before.id]) == [before]
     assert kit.soon(1) == ["A"]
     assert kit.claim() == []
+
+
+def test_task_that_expires_unstarted_frees_its_key(kit: RealTime) -> None:
+    kit.enqueue("A", key="k", expires=0.2)
+    kit.enqueue("B")
+    time.sleep(0.3)
+    assert kit.soon(1) == ["B"]
+    assert kit.state("A") is TaskState.EXPIRED
+    assert not kit.enqueue("C", key="k")[0].duplicate

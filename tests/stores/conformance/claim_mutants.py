@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq._model.message import Message
-from taskmq._rules import claim, partition_settings, transitions
+from taskmq._rules import claim, endings, partition_settings, transitions
 from taskmq._rules.partition_fairness import Clocks
 from taskmq._stores.sql.operations import claim as claim_operation
 from taskmq._stores.sql.operations import enqueue as enqueue
@@ -130,7 +130,7 @@ def delayed_head_overtaken(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("hold")
 def hold_ignored(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, transitions, "settled", lambda original, *args, **facts: original(*args, **facts | {"hold": False}))
+    patch.setattr(endings, "can_hold", lambda code: False)
 
 
 @mutant("customers")

@@ -167,7 +167,7 @@ def deadline_of_a_head_lets_its_partition_go_on(kit: Kit) -> None:
     kit.enqueue("B", partition="!x")
     kit.claim()
     kit.advance(10)
-    kit.retry("A")
+    kit.defer("A", delay=0)
     assert kit.state("A") is EXPIRED
     assert kit.claim() == ["B"]
 

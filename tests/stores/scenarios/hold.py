@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from taskmq._rules.transitions import DEADLOCK, SKIPPED
+from taskmq._rules.endings import DEADLOCK, SKIPPED
 from taskmq._stores.base import Settle, Settlement
 from taskmq.outcome import Dead
+from taskmq.state import TaskState
 from tests.stores.scenarios.kit import Kit, needs
 
 
@@ -157,3 +158,26 @@ def purge_of_a_held_head_frees_its_partition(kit: Kit) -> None:
     assert kit.claim() == []
     assert kit.store.purge([kit.id("A")]) == 1
     assert kit.claim() == ["B"]
+
+
+def hold_follows_a_failure_that_lasts_until_the_time_is_up(kit: Kit) -> None:
+    """An ordered task that would expire after a failed attempt fails and holds, however its time ends (§2, §6)."""
+    kit.configure(on_dead="hold")
+    names = ("in_backoff", "retried_late", "dead_late", "lost")
+    for name in names:
+        kit.enqueue(name, partition=f"!{name}", deadline=10)
+    kit.claim(4, lease=20)
+    for name in names:
+        kit.enqueue(f"behind_{name}", partition=f"!{name}")
+    kit.retry("in_backoff", delay=60)
+    kit.start("lost")
+    kit.advance(10)
+    kit.retry("retried_late")
+    kit.die("dead_late")
+    kit.advance(60)
+    kit.maintain()
+    assert kit.states(*names) == [TaskState.FAILED] * 4
+    assert [kit.info(name).reason == "expired" for name in names] == [True, True, False, True]
+    assert kit.claim(4) == []
+    kit.replay(*names)
+    assert sorted(kit.claim(4)) == sorted(names)

@@ -290,13 +290,16 @@ def enqueue_frees_the_key_of_a_purged_task(kit: Kit) -> None:
 
 
 def enqueue_keeps_the_keys_of_tasks_that_did_not_succeed(kit: Kit) -> None:
-    """Dead, cancelled and expired tasks keep their keys as long as their records (§7)."""
+    """Dead, cancelled and expired tasks that have started keep their keys as long as their records (§7)."""
     kit.enqueue("dead", key="d")
     kit.claim()
     kit.die("dead")
     kit.enqueue("cancelled", key="c")
-    kit.cancel("cancelled")
     kit.enqueue("expired", key="e", expires=1)
+    kit.claim(2)
+    kit.retry("cancelled", delay=5)
+    kit.retry("expired", delay=5)
+    kit.cancel("cancelled")
     kit.advance(1)
     kit.maintain()
     assert kit.states("cancelled", "expired") == [TaskState.CANCELLED, TaskState.EXPIRED]
@@ -304,6 +307,34 @@ def enqueue_keeps_the_keys_of_tasks_that_did_not_succeed(kit: Kit) -> None:
     kit.advance(7 * DAY)
     kit.maintain()
     assert all(_is_free(kit, key) for key in "dce")
+
+
+def enqueue_frees_the_key_of_a_task_that_expired_unstarted(kit: Kit) -> None:
+    """A task that expires before its first start releases its key, even if a worker had claimed it (§7)."""
+    kit.enqueue("claimed", key="c", expires=1)
+    kit.claim()
+    kit.hand_back("claimed")
+    kit.enqueue("waiting", key="w", expires=1)
+    kit.enqueue("timed", key="t", key_ttl=5, expires=1)
+    kit.advance(1)
+    kit.maintain()
+    assert all(_is_free(kit, key) for key in "cwt")
+    kit.advance(5)
+    kit.maintain()
+    assert not _is_free(kit, "t")
+
+
+def enqueue_frees_the_key_of_a_task_that_was_cancelled_unstarted(kit: Kit) -> None:
+    """A task that is cancelled before its first start releases its key, even if a worker has prefetched it (§7)."""
+    kit.enqueue("prefetched", key="p")
+    kit.enqueue("interrupted", key="i")
+    kit.enqueue("waiting", key="w")
+    kit.claim(2)
+    for name in ("prefetched", "interrupted", "waiting"):
+        kit.cancel(name)
+    kit.hand_back("prefetched")
+    kit.defer("interrupted", delay=0)
+    assert [_is_free(kit, key) for key in "piw"] == [True, False, True]
 
 
 def enqueue_of_a_duplicate_changes_nothing(kit: Kit) -> None:

@@ -64,6 +64,7 @@ class Scenario:
     fan_out: FanOut | None = None
     has_floods: bool = False
     has_inbox: bool = False
+    has_failed_parcels: bool = False
     job_count: int = 0
     """The number of jobs that mix steps and children (jobs.py)."""
     internal_size: int | None = None
@@ -121,6 +122,11 @@ def with_floods(scenario: Scenario) -> Scenario:
 def with_inbox(scenario: Scenario) -> Scenario:
     """Replace the workload of a scenario with that of inbox_rows.py."""
     return replace(_without_workload(scenario), purged_partition=None, has_inbox=True)
+
+
+def with_outages(scenario: Scenario) -> Scenario:
+    """Replace the workload of a scenario with that of outages.py."""
+    return replace(_without_workload(scenario), purged_partition=None, has_failed_parcels=True)
 
 
 def with_jobs(scenario: Scenario) -> Scenario:

@@ -104,6 +104,12 @@ def test_rows_and_calls_share_their_orders(store: str, seeds: str) -> None:
     simulate(store, "--inbox", "--seeds", size(seeds, "0-19"))
 
 
+@pytest.mark.parametrize(("store", "seeds"), [("memory", "0-2"), ("redis", "3")])
+@extended
+def test_failures_stand_until_a_bulk_retry(store: str, seeds: str) -> None:
+    simulate(store, "--outages", "--seeds", size(seeds, "0-19"))
+
+
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [

@@ -176,9 +176,10 @@ class Producer:
 def main(url: str, folder: str, clock: str, version: str) -> None:
     """Enqueue until SIGTERM, and finish what was begun."""
     clocks.follow(Path(clock))
-    from taskmq import App  # now, because it is to see the clock that can jump
+    from taskmq import App, QueueConfig  # now, because it is to see the clock that can jump
 
-    with App(url) as app:
+    queues = ("orders", *workloads.QUEUES) if url.startswith("amqp") else ()  # a broker cannot hold an order
+    with App(url, queues=dict.fromkeys(queues, QueueConfig(on_dead="continue"))) as app:
         journal = Journal(Path(folder), f"producer-{os.getpid()}")
         producer = Producer(app, journal, Scene(Path(folder)), version)
         signal.signal(signal.SIGTERM, producer.stop)

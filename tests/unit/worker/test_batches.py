@@ -136,6 +136,7 @@ def test_batches_larger_than_one_server_claim_are_full(app: App, tmp_path: Path)
 @pytest.mark.real_time
 def test_rabbitmq_batches_unordered_tasks_and_runs_ordered_ones_alone(app: App, tmp_path: Path) -> None:
     app._store = rabbitmq_with_state(FakeClock(SystemClock().now()), tmp_path)
+    app.queue("default").configure(on_dead="continue")
     task = recording(app, size=5, wait=NEVER_FULL)
     handles = enqueue(task, range(10), app)
     with app.worker(concurrency=2):

@@ -51,21 +51,18 @@ def test_an_outage_is_reported_once_and_without_its_message(caplog, policy):
     assert sum(record.levelno == logging.ERROR for record in caplog.records) == 1
 
 
-@pytest.mark.parametrize(
-    ("overlap", "on_dead", "reasons"),
-    [("skip", "hold", ["superseded"]), ("queue", "continue", ["superseded"]), ("queue", "hold", ["superseded"])],
-)
-def test_a_failing_run_is_superseded_by_the_next(overlap, on_dead, reasons, caplog):
+@pytest.mark.parametrize("on_dead", ["hold", "continue"])
+def test_a_failing_run_is_superseded_by_the_next(on_dead, caplog):
     app, ticks = make_app(queues={"default": QueueConfig(on_dead=on_dead)}), {}
 
-    @app.every("5m", overlap=overlap)
+    @app.every("5m")
     def load():
         if ticks.setdefault(current().tick, len(ticks)) == 0:
             fail()
 
     with Sandbox(app) as sandbox:
         sandbox.run("6h", raise_errors=False)
-        assert [task.reason for task in app.tasks(state="failed")] == reasons
+        assert [task.reason for task in app.tasks(state="failed")] == ["superseded"]
     assert len(ticks) == 72
     assert policy_warnings(caplog) == []
 
@@ -193,7 +190,7 @@ def test_eager_app_reports_only_final_failures(caplog):
 
 @pytest.mark.parametrize("is_returned", [False, True])
 @pytest.mark.parametrize("options", [{}, {"retry": Retry(max_attempts=3)}, {"deadline": "10m"}])
-def test_workflow_warns_if_it_would_expire_before_its_refund(caplog, options, is_returned):
+def test_workflow_that_would_expire_before_its_refund_is_reported(caplog, options, is_returned):
     workflow_deadlines._warn_once.cache_clear()
     app, refunds = make_app(), []
     ship, refund = app.task(name="ship")(fail), app.task(name="refund")(lambda: refunds.append(True))
@@ -204,6 +201,11 @@ def test_workflow_warns_if_it_would_expire_before_its_refund(caplog, options, is
         return [shipped, refund.using(after=failed(shipped)).step()]
 
     with Sandbox(app) as sandbox:
+        if not (options or is_returned):
+            with pytest.raises(InvalidArgument, match=r"the step refund runs after failed\(ship\)"):
+                app.start(sell(), deadline="1h")
+            assert not list(app.tasks())
+            return
         for _ in range(2):
             sell.using(deadline="1h").enqueue() if is_returned else app.start(sell(), deadline="1h")
         sandbox.run("2h", raise_errors=False)

@@ -59,7 +59,7 @@ end
 -- Return the task with this id if it holds its key until it starts or finishes.
 local function unfinished_holder(id)
   local task = id and load_task(id)
-  return task and task.numbers.key_life == 1 and task or nil
+  return task and task.numbers.key_life == 1 and not match(task.state, '[SFCE]') and task or nil
 end
 
 -- Return the id of the task that holds this key, and whether its content or customer differs. If the key is free, the
@@ -99,7 +99,9 @@ local function debounce_call(calls, queue, key, id, i, max_wait)
   local name = task_key.name(queue.name, key)
   local call = calls[name]
   if not call then
-    local holder = unfinished_holder((task_key.holder(name)))
+    local holder_id = task_key.holder(name)
+    local holder = unfinished_holder(holder_id)
+    if holder_id and not holder then task_key.supersede(holder_id, id) end -- only a failed task keeps the key
     local replaces = holder and holder.epoch == 0
     call = {id = replaces and holder.id or id, holder = holder, replaces = replaces}
     calls[name] = call

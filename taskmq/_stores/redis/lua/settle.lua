@@ -143,6 +143,7 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
   if partition.ordered and not acked and not is_returned then set(task, 'keeps_partition', 1) end
   if outcome.uses_attempt then task.attempts = task.attempts + 1 end
   local forced = not acked and endings.forced_state(task)
+  if action == 'fail' and forced == 'E' and endings.can_hold(task) then forced = false end
   local error_text, traceback = ARGV[position + 1], ARGV[position + 2] -- of a retry or a failure
   if action == 'retry' then
     local delay = tonumber(match(ARGV[position], '^%d+'))
@@ -150,8 +151,10 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
     endings.log_attempt(task, 'retry', error_text, traceback, again_at)
   end
   if action == 'fail' then endings.log_attempt(task, 'dead', error_text, traceback) end
-  local holds_partition = action == 'fail' and not forced and endings.can_hold(queue, partition)
-    and ARGV[position] ~= '"deadlock"' and error_text ~= '"an operator skipped it"'
+  local failure = action == 'fail' and not forced
+    and '"reason":' .. ARGV[position] .. (error_text ~= '' and ',"error":' .. error_text or '')
+    .. (traceback ~= '' and ',"traceback":' .. traceback or '')
+  local holds_partition = failure and endings.effects_of(queue, task, 'F', failure).holds_order
   if partition.ordered and (holds_partition or not (acked or action == 'fail')) then
     hand_back_rest(queue, task, partition, tonumber(claimed_at or 0))
   end
@@ -159,13 +162,10 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
   if acked then
     finish(queue, task, 'S', outcome.has_result and '"result":' .. ARGV[position] or '')
   elseif forced then
+    task.is_handed_back = is_returned
     finish(queue, task, forced)
-  elseif action == 'fail' then
-    if holds_partition then partition.held_by = task.id end
-    local reason = ARGV[position]
-    finish(queue, task, 'F',
-      '"reason":' .. reason .. (error_text ~= '' and ',"error":' .. error_text or '')
-      .. (traceback ~= '' and ',"traceback":' .. traceback or ''), outcome.reports_death or false)
+  elseif failure then
+    finish(queue, task, 'F', failure, outcome.reports_death or false)
   elseif is_returned then
     if action == 'leave' then
       local version, body = ARGV[position], ARGV[position + 1]

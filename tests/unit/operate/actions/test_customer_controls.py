@@ -45,9 +45,11 @@ def test_name_that_would_be_taken_literally_is_rejected(app, action, message):
     assert len(claim(app)) == 1
 
 
-def test_pausing_the_name_of_an_order_pauses_the_customer_and_logs_a_hint(app, caplog):
+def test_name_of_an_order_without_its_mark_pauses_only_a_customer(app, caplog):
     app.ref("send", ordered_by="c7").enqueue()
-    app.partition("default", "c7").pause()
+    with pytest.raises(InvalidArgument, match="pass '!c7'"):
+        app.partition("default", "c7").pause()
+    app.customer("c7").pause()
     assert "pass '!c7'" in caplog.text
     app.ref("send", partition="c7").enqueue()
     assert len(claim(app)) == 1

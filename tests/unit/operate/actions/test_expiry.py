@@ -19,7 +19,8 @@ def test_task_is_not_retried_after_its_expiry(shop, error, order):
     for seconds in (61, 3600, 1):
         shop.run()
         shop.poll(seconds)
-    assert (handle.state(), len(shop.calls)) == (TaskState.EXPIRED, 2)
+    has_failed_in_order = order is not None and not isinstance(error, Defer)
+    assert (handle.state(), len(shop.calls)) == (TaskState.FAILED if has_failed_in_order else TaskState.EXPIRED, 2)
 
 
 @pytest.mark.parametrize("work", ["checkpoint", "child", "sleep", "step"])

@@ -357,7 +357,9 @@ class BrokerProgram(Program):
     defer_seconds = 0
 
     def configure(self) -> None:
-        """Keep the default settings, because a broker supports no others."""
+        """Allow orders, which a broker cannot hold. It supports no other settings."""
+        for name in QUEUES:
+            self.app.queue(name).configure(on_dead="continue")
 
     def actions(self) -> dict[Callable[[], object], int]:
         return {

@@ -47,6 +47,15 @@ async def render():
         await asyncio.sleep(1.2)
         note("freed")
 
+@app.task(name="transfer")
+def transfer():
+    note("locked")
+    try:
+        time.sleep(600)
+    finally:
+        time.sleep(0.5)
+        note("unlocked")
+
 @app.task(name="crash", retry=once)
 def crash():
     os._exit(1)
@@ -96,6 +105,15 @@ def test_child_lets_a_cancelled_coroutine_clean_up(deployment, cause):
         handle.cancel()
     until(lambda: handle.state().terminal, timeout=60)
     assert project.lines().count("freed") == freed_count + 1
+
+
+def test_cancelled_function_runs_its_finally_block(deployment):
+    project, app = deployment
+    handle = app.ref("transfer").enqueue()
+    until(lambda: "locked" in project.lines(), timeout=60)
+    handle.cancel()
+    until(lambda: handle.state().terminal, timeout=60)
+    assert (handle.state(), "unlocked" in project.lines()) == (TaskState.CANCELLED, True)
 
 
 def test_async_hooks_in_the_main_process_get_async_resources(deployment):

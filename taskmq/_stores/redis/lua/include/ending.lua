@@ -34,6 +34,7 @@ end
 local MAX_BLAMED, MAX_EXPIRIES = 10, 100
 local DIED = '"the worker died or froze: its lease ended"'
 local SKIPPED = '"an operator skipped it"'
+local OUT_OF_TIME = '"its time was up before an attempt succeeded"'
 local REPORT, HELD = '"taskmq:report"', 8e15
 local FIRST, LAST = 5, 20 -- how many of the first and last failed attempts a history keeps
 local LEASES = 500 -- how many unexpired leases are read to find the first task of each group
@@ -99,6 +100,7 @@ function task_key.free(task, is_deleted)
   local name = task_key.name(task.texts.queue, key)
   local id, digest = task_key.holder(name)
   if id == task.id then
+    if task.numbers.key_life == 2 then zrem(queue_set(load_queue(task.texts.queue), 'keys'), key) end
     written_keys[name] = false
     write('DEL', name)
     set_text(task, 'digest', digest)
@@ -112,6 +114,11 @@ function task_key.take(queue, task)
     task_key.hold(queue, task.texts.key, task.id, digest)
     set_text(task, 'digest', nil)
   end
+end
+
+-- Mark a failed debounced task whose key a newer call has taken (SUPERSEDED_MARK in common/debouncing.py).
+function task_key.supersede(id, successor_id)
+  write('HSET', shared_prefix .. 'values:' .. id, 'task:superseded', '{"value":"' .. successor_id .. '"}')
 end
 
 local function delete(queue, task)
@@ -161,12 +168,55 @@ function endings.has_aborted_hook(queue)
   return queue.reports
 end
 
--- Return whether a task that finishes like this must be reported. Port of aborted.is_aborted and is_reportable.
-local function must_report(queue, task, state, outcome)
-  local is_lost = state == 'F' and (sub(outcome, -#DIED) == DIED or sub(outcome, -#SKIPPED) == SKIPPED)
-  if outcome and not is_lost then return false end
+-- Return whether an aborted task must be reported. Port of aborted.is_reportable.
+local function must_report(queue, task)
   if string.find(task.texts.tags or '', REPORT, 1, true) then return true end
   return (not is_step(task.id) or sub(task.id, -6) == '000000') and endings.has_aborted_hook(queue)
+end
+
+-- Return whether a failure may hold the task's partition. Port of can_hold in _rules/endings.py.
+function endings.can_hold(task)
+  local code = task.texts.partition or ''
+  return sub(code, 1, 1) == '!' and not (match(code, '^!debounce:') or match(code, '^!schedule:'))
+end
+
+-- Return whether a task's handler may have been called. Port of _has_started in sql/operations/ending_facts.py.
+local function has_started(task)
+  local numbers = task.numbers
+  if task.epoch == 0 then return false end
+  if task.attempts > 0 or numbers.expiries or numbers.retry_at then return true end
+  return not (task.is_handed_back and task.epoch == 1)
+    and (not numbers.expires_at or numbers.expires_at == numbers.deadline_at)
+end
+
+-- Port of envelope.is_replaceable.
+local function is_replaceable(task)
+  return find(task.text, '"has_cancel_intent":true', task.body, true)
+    and not find(task.text, '"is_marked_later":true', task.body, true)
+end
+
+-- Decide what an unsuccessful ending does. `outcome` is line 5 of the record. Port of _rules/endings.py.
+function endings.effects_of(queue, task, state, outcome)
+  local key, key_ends_with_task = task.texts.key, task.numbers.key_life == 1
+  if state == 'E' and task.attempts > 0 and task.state ~= 'D' and endings.can_hold(task) and not has_steps(task)
+    and not redis.call('HGET', shared_prefix .. 'values:' .. task.id, 'suspended')
+  then
+    state, outcome = 'F', '"reason":"expired","error":' .. OUT_OF_TIME
+  end
+  if state ~= 'F' then -- with an outcome, the task was moved to another store
+    local frees_key = key
+      and (key_ends_with_task or not (outcome or has_started(task) or has_steps(task) or is_replaceable(task)))
+    return {state = state, outcome = outcome, frees_key = frees_key, is_aborted = not outcome}
+  end
+  local function has_error(text) return find(outcome, ',"error":' .. text, 1, true) end
+  local is_debounced = key and byte(key) == 31 -- DEBOUNCE_MARK in _model/validation.py
+  return {
+    state = state, outcome = outcome, is_debounced = is_debounced,
+    frees_key = key_ends_with_task and not (is_debounced and has_started(task)),
+    holds_order = queue.hold and endings.can_hold(task) and not match(outcome, '^"reason":"deadlock"')
+      and not has_error(SKIPPED),
+    is_aborted = has_error(DIED) or has_error(SKIPPED) or has_error(OUT_OF_TIME)
+  }
 end
 
 -- ── pending endings ──
@@ -215,6 +265,15 @@ function endings.postpone(task, kind, due)
 end
 
 local function finish(queue, task, state, outcome, reports_death)
+  local effects = state ~= 'S' and endings.effects_of(queue, task, state, outcome)
+  if effects then
+    state, outcome = effects.state, effects.outcome
+    if effects.holds_order then
+      local order = get_partition(queue, task.texts.partition)
+      order.held_by = task.id
+      touch(queue, order)
+    end
+  end
   if is_step(task.id) then
     steps.ended[#steps.ended + 1] = {id = task.id, succeeded = state == 'S', life = task.numbers.replays or 0}
   end
@@ -231,8 +290,12 @@ local function finish(queue, task, state, outcome, reports_death)
     block(queue, get_partition(queue, task.texts.partition), now + endings.ORDER_LEASE, task.seq)
   end
   if reports_death then delete_at = add_ending(task, 'death', now + endings.DEATH_LEASE) end
-  if state ~= 'S' and must_report(queue, task, state, outcome) then delete_at = HELD end
-  if task.numbers.key_life == 1 then
+  if effects and effects.is_aborted and must_report(queue, task) then delete_at = HELD end
+  if effects and effects.is_debounced and not effects.frees_key and retention > 0 then
+    local holder_id = task_key.holder(task_key.name(queue.name, task.texts.key))
+    if holder_id ~= task.id then task_key.supersede(task.id, holder_id or '') end
+  end
+  if effects and effects.frees_key or not effects and task.numbers.key_life == 1 then
     task_key.free(task)
   elseif retention == 0 and delete_at > now then -- the key ends with the record's retention, although that is kept
     task_key.free(task, true)
@@ -241,12 +304,6 @@ local function finish(queue, task, state, outcome, reports_death)
   if state == 'F' then zadd(queue_set(queue, 'dead'), task.id, now) end
   change(task)
   if delete_at <= now then endings.end_retention(queue, task) end
-end
-
--- Return whether a failure holds the partition. Port of can_hold in _rules/transitions.py.
-function endings.can_hold(queue, partition)
-  return partition.ordered and queue.hold
-    and not (match(partition.code, '^!debounce:') or match(partition.code, '^!schedule:'))
 end
 
 -- Return the state that a cancel request or a passed deadline forces on an unsuccessful task, if any.
@@ -309,6 +366,7 @@ local function hand_back(queue, task, partition)
   release(queue, task, partition)
   local end_state = endings.forced_state(task)
   if end_state then
+    task.is_handed_back = true
     finish(queue, task, end_state)
   else
     make_ready(queue, task, partition)
@@ -338,7 +396,6 @@ local function count_expiry(queue, task, partition, guessed)
   if end_state then
     finish(queue, task, end_state)
   elseif reason then
-    if endings.can_hold(queue, partition) then partition.held_by = task.id end
     crashes = crashes or {}
     crashes[#crashes + 1] = {task.id, queue.name, task.texts.handler, sub(reason, 2, -2)}
     finish(queue, task, 'F', '"reason":' .. reason .. ',"error":' .. DIED)

@@ -313,9 +313,10 @@ function as_text.has_steps(text, offset)
 end
 
 -- Return the record of a ready task after it is cancelled, given its finish and deletion times. Returns nil if it has
--- been claimed, or has a parent, an expiry, a custom retention or a key with a lifetime other than the record's.
+-- been claimed, or has a parent, an expiry, a custom retention or a key.
 function as_text.cancelled(text, times)
   local line_2_ends = not as_text.has_parent(text) and match(text, '^W...........,0,[^\n]*\nc[^\nefkrtz]*()\n')
+  if line_2_ends and match(text, '^[^\n]*\tk', line_2_ends + 1) then return nil end
   if line_2_ends and string.find(text, '"taskmq:report"', line_2_ends, true) then return nil end -- see ending.lua
   return line_2_ends and 'C' .. sub(text, 2, line_2_ends - 1) .. times .. sub(text, line_2_ends)
 end
