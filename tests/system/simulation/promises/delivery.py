@@ -10,7 +10,7 @@ from math import inf
 from taskmq import TaskInfo, TaskState
 from taskmq._jobs.long_tasks.store_access import MAX_RETRY_DELAY
 from tests.system.simulation.application import RETRY, TICK_INTERVAL
-from tests.system.simulation.history import PROMPT_START_DELAY, STORE, Attempt, History, seconds_of, spec_name
+from tests.system.simulation.history import PROMPT_START_DELAY, STORE, Attempt, History, TaskSpec, seconds_of, spec_name
 
 LONG_TASK_FEATURES = ("Checkpoints", "Cursor", "Sleep", "Messages", "SlowMessage", "Topics")
 
@@ -44,7 +44,8 @@ def a_task_ends_as_its_handler_decides(history: History) -> Iterator[str]:
         for task in history.records_of(spec):
             was_lost = task.state is TaskState.FAILED and any(item.outcome == "lease expired" for item in task.attempts)
             has_lost_wrapper = not spec.is_direct and any(map(history.may_have_lost_leases, history.workers.values()))
-            if task.state.terminal and task.state not in spec.endings and not was_lost and not has_lost_wrapper:
+            state = TaskState.EXPIRED if task.reason == "expired" else task.state  # it was failing in an order
+            if state.terminal and state not in spec.endings and not was_lost and not has_lost_wrapper:
                 yield f"{spec.name} has ended {task.state}: {task.reason}: {task.error}"
 
 
@@ -174,10 +175,19 @@ def an_expired_task_never_starts(history: History) -> Iterator[str]:
 def one_key_is_one_task(history: History) -> Iterator[str]:
     """Guarantee 7. A repeated call with the same message, a child and a returned step are one task too."""
     for spec in history.specs.values():
-        if spec.has("IdempotencyKey") and len(set(spec.entry_ids)) > 1:
+        freed_ids = _ids_that_freed_the_key(history, spec) if spec.has("IdempotencyKey") else set()
+        if spec.has("IdempotencyKey") and len(set(spec.entry_ids) - freed_ids) > 1:
             yield f"the key of {spec.name} has given the ids {spec.entry_ids}"
-        if not spec.has("KeyUntilStarted", "Debouncing") and len(history.records_of(spec)) > 1:
-            yield f"{spec.name} has become {len(history.records_of(spec))} tasks"
+        task_count = sum(task.id not in freed_ids for task in history.records_of(spec))
+        if not spec.has("KeyUntilStarted", "Debouncing") and task_count > 1:
+            yield f"{spec.name} has become {task_count} tasks"
+
+
+def _ids_that_freed_the_key(history: History, spec: TaskSpec) -> set[str]:
+    """Return the tasks that were cancelled or have expired before their first start."""
+    started_ids = {attempt.context.task_id for attempt in history.attempts_of(spec)}
+    tasks = filter(None, map(history.records.get, spec.entry_ids))
+    return {task.id for task in tasks if task.state in (TaskState.CANCELLED, TaskState.EXPIRED)} - started_ids
 
 
 def the_last_debounced_call_runs(history: History) -> Iterator[str]:
