@@ -80,6 +80,7 @@ def test_third_party_scheme_is_rejected_with_the_next_step():
         ("redis://cache", {"connection": object()}, "redis cannot join your transaction"),
         ("https://tasks.example", {"limit": Limit("llm", budget="1/s")}, "server does not support Limit"),
         ("amqp://broker", {"partition": "acme", "ordered_by": "7"}, "amqp does not support partition together"),
+        ("amqp://broker", {"ordered_by": "7"}, "a failed task cannot hold its order"),
     ],
 )
 def test_sandbox_rejects_what_the_real_store_would(url, options, problem):

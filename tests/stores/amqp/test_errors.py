@@ -52,9 +52,10 @@ def app() -> Iterator[App]:
     ids=("key", "limit", "parallel partition", "delay in an ordered partition"),
 )
 def test_unsupported_task_option_is_rejected_at_enqueue(app: App, options: dict[str, Any], expected_error: str) -> None:
+    app.queue("mail").configure(on_dead="continue")
     with pytest.raises(InvalidArgument, match=expected_error):
         app.ref("send", queue="mail").using(**options).enqueue()
-    assert app.store.stats() == []
+    assert [stats.ready + stats.scheduled for stats in app.store.stats()] == [0]
 
 
 @pytest.mark.parametrize(
@@ -235,6 +236,7 @@ def test_settle_is_rejected_while_the_loss_of_a_shard_is_still_unnoticed(monkeyp
     with closing(Proxy(("127.0.0.1", server.port))) as proxy:
         url = server.url().replace(f":{server.port}", f":{proxy.port}")
         with App(url, namespace=uuid.uuid4().hex) as app:
+            app.queue("q").configure(on_dead="continue")
             app.ref("h", queue="q", partition="!x").enqueue()
             claim = Claim(queues=["q"], worker="w", limit=1, lease=30_000_000)
             while not (deliveries := app.store.claim(claim).deliveries):

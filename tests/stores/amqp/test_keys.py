@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from taskmq import TaskState
@@ -35,9 +33,9 @@ def test_enqueue_of_a_duplicate_changes_nothing(kit: RealTime) -> None:
 
 
 def test_task_that_expires_unstarted_frees_its_key(kit: RealTime) -> None:
-    kit.enqueue("A", key="k", expires=0.2)
+    kit.enqueue("A", key="k", expires=10)
     kit.enqueue("B")
-    time.sleep(0.3)
+    kit.advance(10)
     assert kit.soon(1) == ["B"]
     assert kit.state("A") is TaskState.EXPIRED
     assert not kit.enqueue("C", key="k")[0].duplicate

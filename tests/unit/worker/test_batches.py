@@ -202,6 +202,7 @@ def test_store_failure_before_a_call_loses_no_item(site: Callable[..., Site]) ->
 
 
 def test_store_without_batch_claims_still_runs_batch_handlers(app: App) -> None:
+    app.queue("default").configure(on_dead="continue")
     app.store.facts = BROKER_WITH_STATE
     task = recording(app, size=4, wait=NEVER_FULL)
     finish(app, enqueue(task, range(4), app), concurrency=1)

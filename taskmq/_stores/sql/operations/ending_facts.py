@@ -1,6 +1,6 @@
 """Collect the inputs of ``_rules/endings.py`` for tasks that are about to finish without success."""
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from taskmq._model.validation import DEBOUNCE_MARK
 from taskmq._rules.checkpoints import SUSPENDED
@@ -29,8 +29,10 @@ class EndingFactsReader:
         self._session = session
         self._flags: dict[int, list[bool]] = {}
 
-    def load(self, tasks: Iterable[TaskRow], state: TaskState) -> None:
-        """Read the facts of many tasks in one statement."""
+    def load(self, tasks: Sequence[TaskRow], state: TaskState, *, are_replaceable: bool = False) -> None:
+        """Read the facts of many tasks in one statement. The cancellation of a replaceable task needs no others."""
+        if are_replaceable:
+            self._flags |= {task.seq: [False, False, True] for task in tasks}
         seqs = [task.seq for task in tasks if task.seq not in self._flags and _needs_flags(task, state)]
         for seq, *flags in self._session.query(_FLAGS, seqs=seqs, **_PATTERNS) if seqs else ():
             self._flags[seq] = list(map(bool, flags))
