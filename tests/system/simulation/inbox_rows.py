@@ -1,6 +1,6 @@
 """Orders whose tasks arrive as inbox rows and as calls. One has a bad row. ``promises/inbox.py`` has the checks.
 
-The inbox is a SQLite file beside the store, so a worker enqueues a row's task before it deletes the row.
+The inbox is a separate SQLite file, so a worker enqueues a row's task before it deletes the row.
 """
 
 import json

@@ -36,6 +36,22 @@ def test_row_in_djangos_database_calls_a_django_task(backend, tasks, connection)
         assert (task.priority, tasks.due.get_result(task.id).return_value) == (9, "Tuesday")
 
 
+def test_call_in_atomic_follows_the_rows_of_its_order(backend, connection):
+    from django.db import transaction
+
+    numbers, insert = [], "INSERT INTO shop_inbox (handler, arguments) VALUES ('save', '[{}]')".format
+    execute(connection, *create_statements(connection.vendor, "shop_inbox"), insert(1))
+    with backend(database=connection.alias, inbox="shop_inbox") as app:
+        open_schema(app.config.url).up()
+        save = app.task(name="save", ordered_by="doc")(lambda number: numbers.append(number))
+        with transaction.atomic(using=connection.alias):
+            execute(connection, insert(2))
+            save.enqueue(3)
+        with app.worker() as worker:
+            assert worker.drain(60)
+    assert numbers == [1, 2, 3]
+
+
 def test_sandbox_converts_the_rows_of_a_test_case_and_not_the_real_ones(backend, tasks, connection, tmp_path):
     from django.db import transaction
 

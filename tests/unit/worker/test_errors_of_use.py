@@ -54,8 +54,8 @@ MISTAKES = {
 }
 
 
-def run_for_an_hour(app, place, handler):
-    if place == "sandbox":
+def run_for_an_hour(app, runner, handler):
+    if runner == "sandbox":
         with Sandbox(app) as sandbox:
             handle = handler.enqueue()
             sandbox.run("1h", raise_errors=False)
@@ -66,11 +66,11 @@ def run_for_an_hour(app, place, handler):
         return handle.info()
 
 
-@pytest.mark.parametrize("place", ["worker", "sandbox"])
+@pytest.mark.parametrize("runner", ["worker", "sandbox"])
 @pytest.mark.parametrize("mistake", MISTAKES)
-def test_error_of_use_is_not_retried(app, place, mistake):
+def test_error_of_use_is_not_retried(app, runner, mistake):
     call, error = MISTAKES[mistake]
-    info = run_for_an_hour(app, place, app.task(name="sale")(lambda: call(app.handlers["charge"])))
+    info = run_for_an_hour(app, runner, app.task(name="sale")(lambda: call(app.handlers["charge"])))
     assert (info.state, info.attempt) == (TaskState.FAILED, 1)
     assert error in info.error
 

@@ -9,7 +9,16 @@ import pytest
 from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from taskmq import ConfigError, QueueConfig, QueueFull, TaskMQError, TaskState, TransportUnavailable, current
+from taskmq import (
+    ConfigError,
+    InvalidArgument,
+    QueueConfig,
+    QueueFull,
+    TaskMQError,
+    TaskState,
+    TransportUnavailable,
+    current,
+)
 from taskmq._app.inbox import conversion, earlier_rows
 from taskmq._app.inbox.caller import CallerConnection
 from taskmq._app.inbox.connections import _DriverConnection
@@ -58,7 +67,7 @@ def statements(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "held"),
+    ("arguments", "held_orders"),
     [
         (["acme", 1, None], ["acme/1"]),
         ({"customer": "acme", "document": 1, "txet": "a"}, ["acme/1"]),
@@ -70,19 +79,21 @@ def statements(monkeypatch):
     ],
     ids=["null", "misspelt", "large", "oversized", "wrong order", "no order", "no customer"],
 )
-def test_rejected_row_holds_its_order_or_else_its_customer(app, sender, arguments, held):
+def test_rejected_row_holds_its_order_or_else_its_customer(app, sender, arguments, held_orders):
     publish, calls = declare(app)
     documents = {"acme/1": ["acme", 1], "acme/2": ["acme", 2], "bolt/1": ["bolt", 1]}
     sender.insert_many([("publish", arguments, ""), *(("publish", [*call, "row"], "") for call in documents.values())])
     drain(app)
     for name, call in documents.items():
-        if name in held:
+        if name in held_orders:
             with pytest.raises(TaskMQError, match=r"would pass row 1 .* rejected .* set its error to NULL"):
                 publish.enqueue(*call, "call")
         else:
             publish.enqueue(*call, "call")
     drain(app)
-    assert sorted(calls) == [f"{name} {text}" for name in documents if name not in held for text in ("call", "row")]
+    assert sorted(calls) == [
+        f"{name} {text}" for name in documents if name not in held_orders for text in ("call", "row")
+    ]
     sender.execute("DELETE FROM shop_inbox WHERE id = 1")
     publish.enqueue("acme", 1, "last")
     drain(app)
@@ -175,11 +186,11 @@ def test_call_with_an_old_snapshot_follows_the_current_rows(app, sender):
 def test_async_transaction_converts_its_own_row(app, sender, driver):
     publish, calls = declare(app)
     publish.enqueue("acme", 1, "first")
-    scheme, _, rest = sender.url.partition(":")
+    scheme, _, address = sender.url.partition(":")
     arguments = {"server_settings": {"search_path": sender.location}} if driver == "asyncpg" else {}
 
     async def send():
-        url = f"{scheme}+{driver}:{rest.partition('&options')[0]}"
+        url = f"{scheme}+{driver}:{address.partition('&options')[0]}"
         engine = create_async_engine(url, poolclass=NullPool, connect_args=arguments)
         async with engine.begin() as connection:
             await connection.exec_driver_sql(
@@ -308,3 +319,27 @@ def test_trigger_of_the_guide(app, sender):
     publish.enqueue(8, "paid")
     drain(app)
     assert calls == [(8, "an offer", "acme"), (8, "7", "acme"), (8, "paid", None)]
+
+
+@on_sqlite
+def test_connection_without_a_transaction_rejects_no_row(app, sender):
+    publish, _ = declare(app)
+    app.ref("other").enqueue()
+    sender.insert("publish", ["acme", 1, "row"])
+    with pytest.raises(InvalidArgument, match="BEGIN"):
+        publish.using(connection=sender.connection).enqueue("acme", 1, "call")
+    assert sender.errors() == [None]
+
+
+@on_sqlite
+def test_row_has_booleans_and_json_as_sqlite_writes_them(app, sender):
+    calls = []
+
+    @app.task(name="save", ordered_by=lambda is_draft, **_: f"drafts-{is_draft}")
+    def save(is_draft: bool, sizes: list[int]) -> None:
+        calls.append((is_draft, sizes))
+
+    sender.execute("INSERT INTO shop_inbox (handler, arguments) VALUES ('save', json_array(1 = 1, '[7]'))")
+    save.enqueue(True, [8])
+    drain(app)
+    assert calls == [(True, [7]), (True, [8])]
