@@ -100,4 +100,4 @@ def _validate(validate: Callable[[Any], Any], value: Any) -> Any:
         if not hasattr(error, "errors"):
             raise ValueError(f"a validator raised {error!r}") from None
         problems = [(".".join(map(str, detail["loc"])), detail["msg"]) for detail in error.errors()]
-        raise ValueError("; ".join(f"{place}: {text}" if place else text for place, text in problems)) from None
+        raise ValueError("; ".join(f"{path}: {text}" if path else text for path, text in problems)) from None

@@ -31,7 +31,7 @@ class Shape:
         """Return the shape of an element or entry."""
         field_key = key if key in self._keys else None
         if field_key not in self._shapes:
-            parts = (fields.get(key, others) for fields, others in self._parts)
+            parts = (fields.get(key, item_type) for fields, item_type in self._parts)
             self._shapes[field_key] = Shape(*(part for part in parts if part is not None))
         return self._shapes[field_key]
 

@@ -1,4 +1,4 @@
-"""Whatever the annotation and whoever wrote the JSON, a value of that annotation arrives, or none does."""
+"""For any annotation and the JSON of any writer, a value of that annotation arrives, or none does."""
 
 import os
 import sys
