@@ -78,6 +78,12 @@ class Sender:
         """Close the connection and drop the database."""
         self.connection.close()
         if self.engine == "postgresql":
-            postgres_server().execute(f"DROP SCHEMA {self.location} CASCADE")
+            import psycopg
+
+            statement = f"DROP SCHEMA {self.location} CASCADE"
+            try:
+                postgres_server().execute(statement)
+            except psycopg.errors.DeadlockDetected:  # the server can still run the last statement of a closed app
+                postgres_server().execute(statement)
         elif self.engine == "mariadb":
             mariadb_server().execute(f"DROP DATABASE {self.location}")
