@@ -37,6 +37,7 @@ def test_shards_that_are_being_released_reconnect_once_after_an_outage(monkeypat
     with closing(App(server.url(), namespace=uuid.uuid4().hex)) as app:
         store, started = app.store, defaultdict(list)
         work = app.task(name="work", queue="q")(lambda code, number: started[code].append(number))
+        app.queue("q").configure(on_dead="continue")
         codes = [f"!order-{number}" for number in range(8)]
         app.enqueue_many(work.using(partition=code).message(code, number) for code in codes for number in range(3))
         until(lambda: claim(store))
@@ -70,6 +71,7 @@ def test_a_broker_killed_under_load_loses_nothing_that_it_confirmed() -> None:
     ran: dict[str, list[int]] = defaultdict(list)
     app.task(name="work", queue="q")(lambda code, number: ran[code].append(number))
     work = app.ref("work", queue="q")
+    app.queue("q").configure(on_dead="continue")
     confirmed: dict[str, list[int]] = defaultdict(list)
     is_finished = threading.Event()
 
@@ -165,6 +167,7 @@ def test_a_worker_killed_in_an_ordered_partition_breaks_no_order(tmp_path: Path)
     server, namespace, log = rabbitmq_server(), uuid.uuid4().hex, tmp_path / "log"
     app = App(server.url(), namespace=namespace)
     work = app.ref("work", queue="q")
+    app.queue("q").configure(on_dead="continue")
     for number in range(12):
         for code in ("!a", "!b", "!c"):
             work.using(partition=code).enqueue(code, number)

@@ -111,6 +111,7 @@ def test_drain_waits_for_an_unresponsive_shard(open_app, monkeypatch):
     with closing(open_app()) as app, ExitStack() as stack:
         started = []
         work = app.task(name="work", queue="q")(started.append)
+        app.queue("q").configure(on_dead="continue")
         work.using(partition="!order").enqueue("ordered")
         with suspend_queues(*(app.store._names.shard("q", number) for number in range(SHARDS))):
             worker = stack.enter_context(app.worker())
@@ -126,6 +127,7 @@ def test_drain_waits_for_a_shard_that_stops_responding(open_app, other_handler):
     with closing(open_app()) as app, ExitStack() as stack:
         started, may_finish, numbers = [], threading.Event(), list(range(2 * PREFETCH_LIMIT))
         work = app.task(name="work", queue="q")(lambda number: started.append(number) or may_finish.wait(60))
+        app.queue("q").configure(on_dead="continue")
         app.task(name="fail", queue="q", retry=Retry(max_attempts=3, base="1h", cap="1h", jitter=False))(lambda: 1 / 0)
         if other_handler:  # this task remains in the shard, and cannot start
             codes = (f"!other-{number}" for number in itertools.count())
@@ -150,6 +152,7 @@ def test_drain_waits_for_tasks_that_a_responsive_shard_has_not_delivered(open_ap
     with closing(open_app()) as app, ExitStack() as stack:
         started, acknowledgements, numbers = [], [], list(range(2 * PREFETCH_LIMIT))
         work = app.task(name="work", queue="q")(started.append)
+        app.queue("q").configure(on_dead="continue")
         app.enqueue_many(work.using(partition="!order").message(number) for number in numbers)
         with monkeypatch.context() as patch:  # the broker delivers no more tasks until the acknowledgements arrive
             patch.setattr(Shard, "acknowledge", lambda *arguments: acknowledgements.append(arguments))
@@ -251,6 +254,7 @@ def test_end_of_a_probe_keeps_the_connection_that_holds_tasks(open_app, monkeypa
 def test_unresponsive_queue_is_not_deleted_or_migrated_as_if_it_were_empty(open_app, partition):
     with closing(open_app()) as app:
         store = app.store
+        app.queue("q").configure(on_dead="continue")
         app.ref("work", queue="q").using(partition=partition).enqueue()
         task_queues = store._queue_registry.read().queues["q"].task_queues(store._names, "q")
         [name] = [name for name, count in counts(store._work_link, task_queues).items() if count]

@@ -24,6 +24,7 @@ def two() -> Iterator[tuple[App, App]]:
     """Two apps on one broker, as of two processes."""
     url, namespace = rabbitmq_server().url(), uuid.uuid4().hex
     apps = App(url, namespace=namespace, lease=1.5), App(url, namespace=namespace, lease=1.5)
+    apps[0].queue("q").configure(on_dead="continue")
     yield apps
     apps[0].store.flush()
     for app in apps:
