@@ -4,9 +4,9 @@ import sys
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from functools import wraps
+from functools import partial, wraps
 from importlib import import_module
-from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, NotRequired, TypedDict, Unpack
+from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, NotRequired, Self, TypedDict, Unpack
 
 import msgspec
 import pydantic
@@ -205,6 +205,43 @@ def test_bound_of_a_type_variable_is_its_type(app):
 
     with Sandbox(app):
         assert pay.enqueue(Card("1")).result() == Card("1")
+
+
+def test_checkpoint_of_a_method_that_returns_self_has_its_class(app):
+    @dataclass
+    class Charge:
+        day: date
+
+        @classmethod
+        def create(cls, day: date) -> Self:
+            return cls(day)
+
+        def split(self) -> list[Self] | None:
+            return [self, self]
+
+    class Deposit(Charge): ...
+
+    results = []
+
+    @app.task
+    def pay() -> None:
+        task = current()
+        results.append(task.checkpoint("create", partial(Deposit.create, DAY)))
+        results.append(task.checkpoint("split", Charge(DAY).split))
+        results.append(task.checkpoint("model", Prices.model_validate, {"prices": ["1.10"]}))
+
+    with Sandbox(app):
+        pay.enqueue().result()
+    assert results == [Deposit(DAY), [Charge(DAY)] * 2, Prices(prices=[Decimal("1.10")])]
+
+
+def test_number_is_no_key_where_it_would_arrive_as_a_string():
+    signature = signature_for(dict[int | str, str])
+    with pytest.raises(InvalidArgument, match="the key 1 is not a string"):
+        signature.encode(({1: "a"},), {})
+    assert signature.decode(*signature.encode(({"1": "a"},), {})) == ([{"1": "a"}], {})
+    signature = signature_for(dict[int, str])
+    assert signature.decode(*signature.encode(({1: "a"},), {})) == ([{1: "a"}], {})
 
 
 def test_status_shows_a_union_without_its_tag(app):
