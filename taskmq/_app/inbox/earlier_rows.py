@@ -16,6 +16,7 @@ from weakref import finalize
 from taskmq._app.inbox.caller import CallerConnection
 from taskmq._app.inbox.connections import MissingColumn, MissingPrivilege, MissingTable
 from taskmq._app.inbox.conversion import InboxApp, InboxConverter, is_converting
+from taskmq._app.inbox.messages import has_order
 from taskmq._app.inbox.positions import Position, Scope, locate, may_have_scope, scopes_of
 from taskmq._app.inbox.table import Entry, InboxTable
 from taskmq._handlers.control_flow import permanent
@@ -29,6 +30,14 @@ MAX_WAIT, POLL_INTERVAL = 5.0, 0.02
 """The seconds without progress for which a call waits for a worker, and the seconds between its reads."""
 MAX_IDLE_CONNECTIONS = 4
 MAX_CACHED_POSITIONS = 10_000
+
+
+class BlockedByRow(TaskMQError):
+    """A call would pass a row. Calls of other orders can still succeed."""
+
+
+class UnconvertedRow(BlockedByRow, TransportUnavailable):
+    """A call would pass a row that no worker has converted yet."""
 
 
 class EarlierRows:
@@ -45,8 +54,8 @@ class EarlierRows:
         self._idle_tables: list[InboxTable] = []
         self.close = finalize(self, _close_tables, self._idle_tables, os.getpid())
 
-    def convert(self, messages: Iterable[Message], connection: Any) -> None:
-        """Turn the rows that precede these messages into tasks.
+    def convert(self, messages: Iterable[Message], connection: Any, *, only_checks: bool = False) -> None:
+        """Turn the rows that precede these messages into tasks. With ``only_checks``, only look for a rejected row.
 
         Raises:
             TaskMQError: A rejected row holds the order of a message.
@@ -54,16 +63,17 @@ class EarlierRows:
             TransportUnavailable: The table is unreachable, or no worker has converted a row that this app cannot.
 
         """
-        store, ordered_messages = self._app._enqueue_store, [message for message in messages if scopes_of(message)]
+        is_affected = has_order if only_checks else scopes_of  # a rejected row holds no debounce
+        store, ordered_messages = self._app._enqueue_store, [message for message in messages if is_affected(message)]
         if not ordered_messages or is_converting.get() or not store.facts.complete or self._app.config.eager:
             return
-        call = _Call(self._app, ordered_messages)
+        call = _Call(self._app, ordered_messages, only_checks=only_checks)
         if store.assumes_commit or store.name == "memory":
             self._convert_in_test(call, store, connection)
             return
         with self._borrow_table() as table, suppress(MissingTable):  # a migration may enqueue before it creates that
             try:
-                self._convert_rows(call, table, connection if table.is_in_store else None)
+                self._convert_rows(call, table, connection if table.is_in_store or only_checks else None)
             except MissingColumn, MissingPrivilege:
                 table.check()  # its error has the statement that helps
                 raise
@@ -118,7 +128,7 @@ class EarlierRows:
         """Convert or wait for those of the listed rows that precede the call."""
         wait = MAX_WAIT if max_wait is None else max_wait
         row_ids, give_up_at = None, monotonic() + wait
-        while earlier_ids := self._find_earlier_ids(call, table, entries):
+        while (earlier_ids := self._find_earlier_ids(call, table, entries)) and not call.only_checks:
             if row_ids is not None and len(earlier_ids) < len(row_ids):
                 give_up_at = monotonic() + wait
             elif row_ids is not None and monotonic() >= give_up_at:
@@ -140,16 +150,22 @@ class EarlierRows:
         if len(self._positions) > MAX_CACHED_POSITIONS + len(positions):
             self._positions = {}
         self._positions.update(positions)
-        for entry, position in sorted(positions.items(), key=lambda item: item[0].id):
-            if entry.error is not None and position.held_scope in call.scopes:
-                text = (
-                    f"the task would pass row {entry.id} of the inbox {table.name!r}, which holds its order because it "
-                    f"is rejected ({entry.error}): correct that row and set its error to NULL, or delete it"
-                )
-                raise permanent(TaskMQError(text))
-        return sorted(
-            entry.id for entry, position in positions.items() if entry.error is None and position.scope in call.scopes
-        )
+        scopes, pending_ids, rejected_entry = set(call.scopes), [], None
+        for entry, position in sorted(positions.items(), key=lambda item: item[0].id, reverse=True):
+            if entry.error is None and position.scope in scopes:
+                pending_ids.append(entry.id)
+                if position.held_scope is not None:  # this row waits for its customer's rows whose order is unknown
+                    scopes.add(("customer", position.customer or ""))
+            elif entry.error is not None and position.held_scope in scopes:
+                rejected_entry = entry
+        if rejected_entry is not None:
+            text = (
+                f"the task would pass row {rejected_entry.id} of the inbox {table.name!r}, which holds its order "
+                f"because it is rejected ({rejected_entry.error}): correct that row and set its error to NULL, or "
+                "delete it"
+            )
+            raise permanent(BlockedByRow(text))
+        return pending_ids[::-1]
 
     @contextmanager
     def _borrow_table(self, *, keep: bool = True) -> Iterator[InboxTable]:
@@ -169,7 +185,8 @@ class EarlierRows:
 class _Call:
     """The rows that can precede some ordered messages. ``customers`` has their column's values, or is None."""
 
-    def __init__(self, app: InboxApp, messages: Collection[Message]) -> None:
+    def __init__(self, app: InboxApp, messages: Collection[Message], *, only_checks: bool) -> None:
+        self.only_checks = only_checks
         self.scopes: set[Scope] = {scope for message in messages for scope in scopes_of(message)}
         customers = {message._customer or "" for message in messages}
         self.customers = None if "" in customers else ["", *sorted(customers)]
@@ -187,8 +204,8 @@ def _retry_once(call: _Call, table: InboxTable) -> list[Entry]:
     return call.list_rows(table)
 
 
-def _unconverted_error(table: InboxTable, row_id: int) -> TransportUnavailable:
-    return TransportUnavailable(
+def _unconverted_error(table: InboxTable, row_id: int) -> UnconvertedRow:
+    return UnconvertedRow(
         f"the task would pass row {row_id} of the inbox {table.name!r}, which may be in its order and which this call "
         "cannot convert: commit the row if it is yours, let a worker convert or reject it, and repeat the call"
     )

@@ -5,10 +5,13 @@ from contextlib import closing
 
 import pytest
 
+from taskmq import TaskMQError
+from taskmq._app.inbox import earlier_rows
 from taskmq._app.inbox.schema import create_statements
 from taskmq._stores.registry import open_schema
 from taskmq.testing import Sandbox
 from tests.support.inbox import Sender
+from tests.support.servers import redis_server
 from tests.unit.django.databases import add_database, django_test_run, mariadb, postgresql, sqlite
 
 INSERT = "INSERT INTO shop_inbox (handler, arguments) VALUES ('tests.unit.django.django_tasks.due', '[\"2027-01-05\"]')"
@@ -50,6 +53,58 @@ def test_call_in_atomic_follows_the_rows_of_its_order(backend, connection):
         with app.worker() as worker:
             assert worker.drain(60)
     assert numbers == [1, 2, 3]
+
+
+@pytest.fixture
+def redis_app(backend, connection):
+    """Return an app with its tasks in Redis, its inbox in Django's database, and the ordered handler ``save``."""
+    from taskmq.django.database import store_url
+
+    execute(connection, *create_statements(connection.vendor, "shop_inbox"))
+    urls = {"url": redis_server().url(f"{uuid.uuid4().hex}:"), "inbox_url": store_url(connection.alias)}
+    with backend(database=connection.alias, inbox="shop_inbox", **urls) as app:
+        app.task(name="save", partition=lambda customer: customer, ordered_by=lambda customer: customer)(
+            lambda customer: None
+        )
+        yield app
+
+
+def insert_row(connection, handler, customer, error="NULL"):
+    values = f"'{handler}', '[\"{customer}\"]', '{customer}', {error}"
+    execute(connection, f"INSERT INTO shop_inbox (handler, arguments, customer, error) VALUES ({values})")
+
+
+def test_deferred_call_behind_a_rejected_row_raises_before_the_commit(redis_app, connection):
+    from django.db import transaction
+
+    save = redis_app.handlers["save"]
+    insert_row(connection, "save", "acme", "'wrong'")
+    insert_row(connection, "save", "bolt")
+    with transaction.atomic(using=connection.alias):
+        insert_row(connection, "save", "bolt")  # on SQLite, the transaction now has the write lock
+        with pytest.raises(TaskMQError, match="would pass row 1"):
+            save.enqueue("acme")
+        with pytest.raises(TaskMQError, match="would pass row 1"):
+            redis_app.start(save.step("acme"))
+        save.enqueue("bolt")
+    assert [task.customer for task in redis_app.tasks()] == ["bolt"] * 3
+
+
+@pytest.mark.parametrize(("handler", "error"), [("save", "'wrong'"), ("newer", "NULL")])
+def test_row_that_blocks_a_call_after_the_commit_spares_the_others(redis_app, connection, monkeypatch, handler, error):
+    from django.db import transaction
+
+    monkeypatch.setattr(earlier_rows, "MAX_WAIT", 0.05)
+
+    @transaction.atomic(using=connection.alias)
+    def save_all():
+        for customer in ("acme", "bolt"):
+            redis_app.handlers["save"].enqueue(customer)
+        insert_row(connection, handler, "acme", error)
+
+    with pytest.raises(TaskMQError, match="would pass row 1"):
+        save_all()
+    assert [task.customer for task in redis_app.tasks()] == ["bolt"]
 
 
 def test_sandbox_converts_the_rows_of_a_test_case_and_not_the_real_ones(backend, tasks, connection, tmp_path):

@@ -125,6 +125,23 @@ def test_call_converts_only_the_rows_of_its_order(app, sender, column, partition
     assert [call for call in calls if "/1" in call] == ["acme/1 row", "acme/1 row", "acme/1 call"]
 
 
+def test_call_without_a_customer_converts_no_row_that_an_invalid_row_holds(app, sender, monkeypatch):
+    monkeypatch.setattr(earlier_rows, "MAX_WAIT", 0.05)
+    publish, calls = declare(app, partition=None)
+    rows = [(2, "early"), ("one", "new"), (1, "final")]
+    sender.insert_many([("publish", ["acme", *row], "acme") for row in rows])
+    publish.enqueue("acme", 2, "call")
+    with pytest.raises(TransportUnavailable, match="would pass row 2"):
+        publish.enqueue("acme", 1, "paid")
+    drain(app)
+    with pytest.raises(TaskMQError, match=r"would pass row 2 .* rejected"):
+        publish.enqueue("acme", 1, "paid")
+    sender.execute("UPDATE shop_inbox SET arguments = %s, error = NULL WHERE id = 2", '["acme", 1, "new"]')
+    publish.enqueue("acme", 1, "paid")
+    drain(app)
+    assert calls == ["acme/2 early", "acme/2 call", "acme/1 new", "acme/1 final", "acme/1 paid"]
+
+
 def test_row_inherits_nothing_from_the_task_that_converts_it(app, sender):
     publish = app.task(name="publish", ordered_by="doc")(lambda customer, document, text: None)
 
@@ -261,6 +278,8 @@ def test_row_expires_from_its_creation_and_is_the_same_call_for_a_key(app, sende
 def test_row_whose_key_was_taken_stays_rejected(app, sender):
     _, calls = declare(app, key=lambda document: document, key_until="finished")
     sender.insert_many([("publish", ["acme", 1, text], "") for text in "ab"])
+    with app.worker(queues=["other"]) as worker:  # the first task must not finish before the second row is read
+        assert worker.drain(60)
     for _ in range(2):
         drain(app)
     assert (calls, "is taken" in sender.errors()[0]) == (["acme/1 a"], True)
