@@ -118,9 +118,9 @@ def replay_ignores_its_queue(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("idempotency")
 def keys_never_freed(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(SettleBatch, "_free_key", lambda *_: None)
+    patch.setattr(SettleBatch, "_end_key", lambda *_, **__: None)
 
 
 @mutant("replacing")
 def replaced_task_is_not_cancelled(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(replacing.control, "cancel", lambda *_: {})
+    patch.setattr(replacing.control, "cancel", lambda *_, **__: {})

@@ -10,6 +10,7 @@ import uuid
 import pytest
 from cryptography.fernet import Fernet
 
+from taskmq._handlers.error_reports import OMITTED_MESSAGE
 from tests.support.launchers import launch
 from tests.support.pgbouncer import pgbouncer
 from tests.support.waiting import until
@@ -143,8 +144,8 @@ def test_project_migrates_fails_and_stops_without_showing_a_secret(tmp_path, sen
             assert secret not in text, (name, text[: text.index(secret)][-600:])
     assert all("the printer is offline" in reports[name] for name in ("logs", "mail"))
     if sentry != "defaults":  # by default, sentry-sdk 3 makes no events of log records
-        assert "the printer is offline" in reports["events"]
         errors = [event["exception"]["values"][-1] for event in events(project) if "exception" in event]
+        assert [error["value"] for error in errors if error["type"] == "ConnectionError"] == [OMITTED_MESSAGE] * 2
         division = next(error for error in errors if error["type"] == "ZeroDivisionError")
         assert division["stacktrace"]["frames"][-1]["function"] == "divide"
 

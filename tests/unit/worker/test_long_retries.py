@@ -164,20 +164,20 @@ def test_side_effect_of_the_default_policy_is_logged_once(caplog, policy, option
     assert [expected_text in text for text in policy_warnings(caplog)] == ([] if policy else [True])
 
 
-def test_parent_that_reads_a_failure_again_is_logged(caplog):
+def test_task_that_reads_a_failure_again_is_logged(caplog):
     app = make_app()
 
     @app.task
     def part(depth: int):
         if not depth:
             raise Dead("the file is gone")
-        return current().result(current().spawn("child", part.message(depth - 1)))
+        return part.enqueue(depth - 1).result(timeout=1)
 
     with Sandbox(app) as sandbox:
         part.enqueue(1)
         sandbox.run("1m", raise_errors=False)
     (text,) = policy_warnings(caplog)
-    assert "failure of the child" in text
+    assert "failure of the task that it waits for" in text
 
 
 def test_eager_app_reports_only_final_failures(caplog):
