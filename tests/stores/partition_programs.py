@@ -12,15 +12,16 @@ from taskmq._model.durations import Moment
 from taskmq._model.envelope import Envelope, encode
 from taskmq._model.ids import new_id
 from taskmq._model.message import Delivery, Message
-from taskmq._model.queue import Limit, Partition, QueueConfig, Rate
+from taskmq._model.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq._stores.base import Claim, Enqueue, Extend, Renewal, Settle, Settlement, Store
-from taskmq.outcome import Ack, Outcome, Retry, Yield
+from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.state import Progress
 from taskmq.testing.clock import FakeClock
 
 SECOND = 1_000_000
 LEASE = 100 * SECOND
 RATES: list[Rate | None] = [Rate(count=3, per=1, burst=2), Rate.window(4, 2), Rate.window(100, 60)]
+BUDGETS = [Budget(10, 2), Budget(40, 5), Budget(100, 86_400)]
 Pair = tuple[Delivery, Delivery]
 
 
@@ -251,6 +252,81 @@ class CustomerProgram(Program):
         weight, max_running = self.random.choice([None, 3]), self.random.choice([None, 2, 4])
         for store in self.both:
             store.change_partition(queue, code, weight, max_running)
+
+
+class BudgetProgram(CustomerProgram):
+    """A program whose customers have budgets and rates, and whose tasks report costs, fail and are deferred."""
+
+    def __init__(self, seed: int, model: Store, store: Store, clock: FakeClock) -> None:
+        super().__init__(seed, model, store, clock)
+        self.kinds, self.customers = self.random.choice(["p", "cp", "ccp-"]), self.random.choice([1, 2, 4])
+        self.provider_budget = self.random.choice([Budget(50, 2), Budget(10_000, 60)])
+        self.rare = [self.cancel, self.pause, self.override, self.override, self.change_plan, self.reset, self.forget]
+        self.change_plan()
+
+    def enqueue(self) -> None:
+        random, messages = self.random, []
+        for _ in range(random.choice([1, 2, 5])):
+            form, customer = random.choice(self.kinds), Partition(f"c{random.randrange(self.customers)}")
+            cost = random.choice([None, 0, 4, 4, 30])
+            messages.append(
+                Message(
+                    id=new_id(),
+                    queue=random.choice(self.queues),
+                    handler="h0",
+                    body=encode(Envelope()),
+                    limit=None if cost is None else Limit("provider", budget=self.provider_budget, cost=cost),
+                    priority=0 if form == "c" else random.choice(self.priorities),
+                    partition={"-": None, "p": customer}.get(form, Partition(f"!{customer.code}{random.randrange(2)}")),
+                    customer=customer if form == "c" else None,
+                )
+            )
+        for store in self.both:
+            store.enqueue(Enqueue(messages=messages))
+
+    def settle(self) -> None:
+        pairs, self.held = self.held[:3], self.held[3:]
+        outcomes: list[Outcome] = [Ack(), Ack(), Retry(delay=0), Retry(delay=SECOND), Yield(), Dead(reason="permanent")]
+        for pair in pairs:
+            pair[0]._is_uncalled = pair[1]._is_uncalled = self.random.random() < 0.1
+        outcomes += [Defer(0), Defer(SECOND), Defer(2 * SECOND, partition=True)]
+        self.end(pairs, [self.random.choice(outcomes) for _ in pairs])
+
+    def settlements(self, pairs: list[Pair], outcomes: list[Outcome], started_ago: int | None) -> list[Settle]:
+        items = [(*item, self.random.choice([None, None, 0, 2, 25])) for item in zip(pairs, outcomes, strict=True)]
+        return [
+            Settle(items=[Settlement(pair[side], outcome, started_ago, cost) for pair, outcome, cost in items])
+            for side in (0, 1)
+        ]
+
+    def do_something_rare(self) -> None:
+        for _ in range(3):
+            super().do_something_rare()
+            self.compare()
+
+    def change_plan(self) -> None:
+        for queue in self.queues:
+            plan = {"partition_budget": self.random.choice([None, *BUDGETS])}
+            plan["partition_rate"] = self.random.choice([None, None, *RATES])
+            for store in self.both:
+                store.change_queue(queue, plan)
+
+    def override(self) -> None:
+        (queue, code), budget = self._customer(), self.random.choice([0, *BUDGETS])
+        for store in self.both:
+            store.change_partition(queue, code, None, None, Partition(code), None, budget)
+
+    def reset(self) -> None:
+        customer = self._customer()
+        assert self.both[0].reset_partition(*customer) == self.both[1].reset_partition(*customer)
+
+    def forget(self) -> None:
+        customer = self._customer()
+        for store in self.both:
+            store.forget_usage(*customer)
+
+    def _customer(self) -> tuple[str, str]:
+        return self.random.choice(self.queues), f"c{self.random.randrange(self.customers)}"
 
 
 def _seen(delivery: Delivery) -> tuple[object, ...]:

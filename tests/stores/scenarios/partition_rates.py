@@ -50,9 +50,9 @@ def tokens_return_if_the_handler_was_not_called(kit: Kit) -> None:
                 (name,) = kit.claim(1, queue)
                 kit.delivery(name)._is_uncalled = True
                 assert kit.settle(name, outcome)
-            for _ in range(2):  # the handler defers the task itself
+            for _ in range(2):  # the handler defers the task itself, which a plan counts only once
                 (name,) = kit.claim(1, queue)
-                kit.defer(name, 0)
+                (kit.defer if owner in ("limit", "queue") else kit.retry)(name, 0)
             assert kit.claim(1, queue) == [], queue
 
 

@@ -134,7 +134,19 @@ class Budget(Feature):
     limit = {"budget": "100/s", "cost": 40}
 
     def check(self):
-        assert self.scenario.most_starts(PERIOD) <= 2
+        assert self.scenario.most_starts(PERIOD, only_complete=True) <= 2  # a run that only waits is free
+
+
+class CustomerBudget(Feature):
+    """A customer's budget"""
+
+    page = "token-budgets.md"
+    options = {"partition": "acme"}
+    limit = {"budget": "1000/s", "cost": 40}
+    queue_settings = {"partition_budget": "50/s"}
+
+    def check(self):
+        assert self.scenario.most_starts(PERIOD, only_complete=True) <= 2
 
 
 class PausedKey(Feature):

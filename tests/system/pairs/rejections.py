@@ -49,6 +49,7 @@ _RABBITMQ = {
     f.ParallelPartition: "supports only ordered partitions",
     f.LaterQueue: "can pause queues but not partitions",
     f.Budget: "does not support Limit(budget=",
+    f.CustomerBudget: "partition_budget",
     f.PausedKey: "cannot enforce limits",
     f.PausedHandler: "cannot list or pause handlers",
     f.QueueConcurrency: "does not support max_running",
@@ -82,6 +83,7 @@ STORES: dict[str, dict[type[Feature], str]] = {
         **_WITHOUT_SQL,
         **_WITHOUT_WORKFLOWS,
         f.Budget: "does not support Limit(budget=",
+        f.CustomerBudget: "partition_budget",
         f.PausedKey: "does not support listing or pausing limit keys",
         f.PausedHandler: "cannot list or pause handlers",
         f.Schedule: "does not support schedules",
@@ -100,7 +102,9 @@ def expected_errors(store: str, features: Sequence[type[Feature]]) -> list[str]:
     """Return the errors of which one must reject this combination. The list is empty if the combination must work."""
     errors = [*map(STORES[store].get, features), *map(PAIRS.get, combinations(features, 2))]
     has_order = f.OrderedPartition in features or f.Hold in features
-    if (has_order or f.Debouncing in features) and {f.ParallelPartition, f.LaterQueue}.intersection(features):
+    if (has_order or f.Debouncing in features) and {f.ParallelPartition, f.LaterQueue, f.CustomerBudget}.intersection(
+        features
+    ):
         is_unsupported = store.startswith("rabbitmq")
         errors.append("a batch handler takes either partition or" if f.Batch in features else None)
         errors.append("does not support partition together with ordered_by" if is_unsupported else None)

@@ -401,9 +401,9 @@ class Scenario:
     def most_concurrent(self) -> int:
         return max(sum(delivery.queue == QUEUE for delivery in deliveries) for deliveries in self.claims)
 
-    def most_starts(self, period: float) -> int:
+    def most_starts(self, period: float, *, only_complete: bool = False) -> int:
         """Return the largest number of starts within one period. A batch that is split starts its tasks only once."""
-        runs = {(run.name, run.round): run for run in self.runs}.values()
+        runs = {(run.name, run.round): run for run in self.runs if run.is_complete or not only_complete}.values()
         return max(
             sum(run.round > index and run.time < start + period for run in runs)
             for index, start in enumerate(self._round_starts)

@@ -37,7 +37,7 @@ def test_queue_setting_has_a_command_line_option_and_a_form_field(name: str) -> 
 @pytest.mark.parametrize("model", [QueueSettings, NewQueue, ChangeQueue, QueueObject, client.Queue])
 def test_http_queue_model_has_every_setting(model: type[msgspec.Struct]) -> None:
     offered = {"rate" if name == "start_rate" else name.removesuffix("_ms") for name in model.__struct_fields__}
-    assert not set(NAMES) - offered
+    assert set(NAMES) - offered == {"partition_budget"}, "a server rejects budgets"
 
 
 def test_client_queue_has_the_defaults_of_the_server() -> None:

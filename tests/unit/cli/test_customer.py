@@ -422,3 +422,23 @@ def test_status_has_the_oldest_task_of_a_customer_at_its_maximum(app):
     app.store.claim(Claim(queues=["default"], limit=5, worker="w"))
     heading, row = (line.split() for line in CliRunner().invoke(cli, ["status"]).stdout.splitlines()[:2])
     assert (heading[5:7], row[6][0].isdigit()) == (["failed", "oldest"], True)
+
+
+@without_server
+def test_budget_is_set_shown_and_removed(app):
+    customer("configure", "acme", "--budget", "1000/d")
+    app.ref("job", partition="acme", limit=Limit("llm", budget="9000/d", cost=1200)).enqueue()
+    assert len(app.store.claim(Claim(queues=["default"], limit=1, worker="w")).deliveries) == 1
+    assert "own: max_running 4, budget 1000/d (1,200 spent)" in customer("show", "acme").stdout
+    fields = json.loads(customer("show", "acme", "--queue", "default", "--json").stdout)
+    assert (fields["budget"], fields["spent"], fields["later_queues"]["budget"]) == ("1000/d", 1200, "1000/d")
+    assert "'plenty'" in customer("configure", "acme", "--budget", "plenty", exit_code=2).output
+    customer("configure", "acme", "--budget", "none")
+    assert [info.budget for info in app.customer("acme").info()] == [None, None]
+
+
+@pytest.mark.parametrize("app", ["server"], indirect=True)
+def test_server_rejects_a_budget(app):
+    with pytest.raises(ConfigError, match="does not support the budgets of customers"):
+        app.customer("acme").configure(budget="1000/d")
+    assert app.customer("acme").info() == []

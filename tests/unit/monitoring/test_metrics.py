@@ -13,9 +13,11 @@ from urllib.request import urlopen
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from taskmq import App, Defer, IdempotencyConflict, Retry
+from taskmq import App, Defer, IdempotencyConflict, Limit, Retry
 from taskmq._server.metrics import Metrics
-from taskmq.metrics import as_text, count_published, of_store, of_worker
+from taskmq._stores.base import Claim
+from taskmq.metrics import as_text, count_published, of_worker
+from taskmq.web import Dashboard
 from tests.unit.monitoring.promtool import MONITORING, promtool
 
 
@@ -39,9 +41,8 @@ def scraped() -> str:
             registry.register(of_worker(worker))
             app.enqueue_many([send.message(False), send.message(False), send.message(True), never.message()])
             assert worker.drain(30)
-            app.ref("later", queue="imports").enqueue()
-            store = app.store
-            _, text = as_text(of_store(store.stats(), store.workers(), app.doctor(), store.now()))
+            app.ref("later", queue="imports", partition="acme", limit=Limit("llm", budget="9/d")).enqueue()
+            text = Dashboard(app, access=lambda request: None).metrics().body
             return (generate_latest(registry) + text).decode()
 
 
@@ -67,6 +68,20 @@ def test_metrics_count_attempts_and_task_states(scraped: str) -> None:
     assert value(scraped, f'taskmq_published_total{{handler="{send}",queue="mail"}}') == 3
     assert value(scraped, 'taskmq_queue_tasks{queue="mail",state="dead"}') == 1
     assert value(scraped, "taskmq_workers") == 1
+
+
+def test_budgets_and_waits_are_exported_for_a_bounded_number_of_keys_and_customers(app: App) -> None:
+    app.queue("default").configure(partition_budget="100/d")
+    provider = Limit("provider", budget="1000/d", cost=450)
+    app.enqueue_many(app.ref("call", partition=name, limit=provider).message() for name in ("a", "a", "b", "c"))
+    assert len(app.store.claim(Claim(queues=["default"], limit=4, worker="w")).deliveries) == 2
+    app.enqueue_many(app.ref("call", partition=f"x{n}", limit=Limit(f"x{n}", 1)).message() for n in range(150))
+    text = Dashboard(app, access=lambda request: None).metrics().body.decode()
+    key, customer = '{key="provider"}', '{customer="a",queue="default"}'
+    assert [value(text, f"taskmq_limit_{name}{key}") for name in ("budget", "spent", "waiting_tasks")] == [1000, 900, 1]
+    assert [value(text, f"taskmq_customer_{name}{customer}") for name in ("budget", "spent")] == [100, 450]
+    assert value(text, f"taskmq_customer_oldest_seconds{customer}") > 0
+    assert text.count("taskmq_limit_waiting_tasks{") == text.count("taskmq_customer_oldest_seconds{") == 100
 
 
 def test_failed_enqueue_is_not_counted() -> None:

@@ -73,6 +73,22 @@ def test_a_partition_at_its_maximum_can_be_given_a_higher_one(app):
     assert len(claim(app)) == 1
 
 
+@pytest.mark.parametrize("page_url", [CUSTOMER, f"{CUSTOMER}&queue=default"])
+def test_customer_s_budget_is_shown_and_raised(app, page_url):
+    app.queue("default").configure(partition_budget="100/h")
+    enqueue(app, limit=Limit("llm", budget="1000/h", cost=60))
+    assert len(claim(app)) == 2
+    assert_both_pages_say(app, "has spent 120 of its budget")
+    with opened(app) as visitor:
+        form = dict(forms(visitor.get(page_url)))["/do/configure_partition"]
+        assert form["budget"] == "100/h"
+        assert "lots" in text(visitor.post("/do/configure_partition", **form | {"budget": "lots"}))
+        page = visitor.follow(visitor.post("/do/configure_partition", **form | {"budget": "160/d"}))
+    assert "Budget 160/d: 120 spent" in text(page)
+    assert b'<rect class="f" width="75"' in page.body
+    assert len(claim(app)) == 1
+
+
 def test_a_spent_budget_is_named(app):
     enqueue(app, limit=Limit("llm", budget="100/h", cost=60))
     assert len(claim(app)) == 1

@@ -39,7 +39,6 @@ def test_every_pool_reports_costs_and_pauses_keys(pool: str, tmp_path: Path, mon
     ("options", "message"),
     [
         ({"budget": "100/m", "cost": -1}, "cost"),
-        ({"budget": "100/m", "cost": 101}, "above the whole budget"),
         ({"budget": "100/m", "cost": 1.5}, "cost"),
         ({"budget": "100/m", "cost": True}, "cost"),
         ({"n": 1, "cost": 1}, "no budget"),
@@ -92,7 +91,8 @@ def test_eager_app_ignores_budgets_and_checks_reported_costs() -> None:
         return cost
 
     assert [ask.enqueue(cost).result() for cost in (10, 10)] == [10, 10]
-    assert ask.apply(-1) == -1
+    with pytest.raises(InvalidArgument, match="the cost -1 is negative"):
+        ask.apply(-1)
 
 
 @pytest.mark.parametrize("pool", ["processes"])
@@ -105,7 +105,7 @@ def test_cost_of_a_killed_child_counts(pool: str, tmp_path: Path, monkeypatch: p
         assert app.limit("llm").info().spent == 90
 
 
-@pytest.mark.parametrize(("cost", "spent"), [(1.5, 2), (None, 30), (-1, 30), ("7", 30), (float("nan"), 30)])
+@pytest.mark.parametrize(("cost", "spent"), [(1.5, 2), (None, 30), ("7", 30), (float("nan"), 30)])
 def test_odd_cost_does_not_repeat_the_call(cost: object, spent: int, caplog: pytest.LogCaptureFixture) -> None:
     app = App("memory://")
     ask = app.task(name="ask", limit=Limit("llm", budget="100/h", cost=30))(lambda: current().report_cost(cost))

@@ -1,15 +1,16 @@
 -- Change some fields of a customer's record (include/inheritance.lua), and delete the record if none is set then.
 --
--- ARGV   3 code, 4 paused, 5 weight, 6 max_running, 7 rate; each is "=" to keep it
+-- ARGV   3 code, 4 paused, 5 weight, 6 max_running, 7 rate, 8 budget; each is "=" to keep it
 -- reply  1
 
 local code, key = ARGV[3], shared_prefix .. 'customers'
 
 local stored_record = redis.call('ZRANGEBYLEX', key, '[' .. code .. '\0', '(' .. code .. '\1')[1]
 local fields = {select(2, match(stored_record or '\0;;;', inheritance.RECORD))}
-for i = 1, 4 do
+for i = 1, 5 do
   if ARGV[3 + i] ~= '=' then fields[i] = ARGV[3 + i] end
 end
+if fields[5] == '' then fields[5] = nil end
 if stored_record then write('ZREM', key, stored_record) end
 if concat(fields) ~= '' then write('ZADD', key, '0', code .. '\0' .. concat(fields, ';')) end
 send()

@@ -114,6 +114,7 @@ local function begin_rollout(queue, plan)
   local names_key = queue_key('planned', queue.name)
   local former_names = redis.call('GET', names_key) or ''
   local names = (plan.max_running and ' max_running' or '') .. (plan.rate and ' rate' or '')
+    .. (plan.budget and ' budget' or '')
   if names ~= '' then
     write('SET', names_key, names)
   elseif former_names ~= '' then
@@ -122,10 +123,10 @@ local function begin_rollout(queue, plan)
   local function is_changed(name)
     return plan[name] ~= former_plan[name] or (not plan[name] and match(former_names, name))
   end
-  if queue.flows == 0 or not (is_changed('max_running') or is_changed('rate')) then return end
+  if queue.flows == 0 or not (is_changed('max_running') or is_changed('rate') or is_changed('budget')) then return end
   local unfinished = redis.call('GET', key) or '0'
   local rollout = int_text(max(now, match(unfinished, '%d+') + 1))
-  for _, name in ipairs({'max_running', 'rate'}) do
+  for _, name in ipairs({'max_running', 'rate', 'budget'}) do
     if is_changed(name) or match(unfinished, name) then rollout = rollout .. ' ' .. name end
   end
   write('SET', key, rollout)

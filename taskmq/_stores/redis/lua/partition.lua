@@ -1,12 +1,14 @@
--- Pause, resume, change or reset a partition, release it from the dead letter that holds it, or skip its head.
+-- Pause, resume, change or reset a partition, forget its usage, release it from the dead letter that holds it, or skip
+-- its head.
 --
--- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight, 7 max_running and 8 rate, each "" to keep it and "0" to
---        remove it; to create it first if it is missing, 9 to 11 the same as its tasks declare them, each "" for none
+-- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight, 7 max_running, 8 rate and 9 budget, each "" to keep it and
+--        "0" to remove it; to create it first if it is missing, 10 to 12 the first three as its tasks declare them,
+--        each "" for none
 -- reply  1, or 0 if there was nothing to do
 
 local action, queue_name, code, new_weight = ARGV[3], ARGV[4], ARGV[5], tonumber(ARGV[6])
-local new_max_running, new_rate, declared_weight = tonumber(ARGV[7]), ARGV[8], ARGV[9]
-local declared_max_running, declared_rate = ARGV[10], ARGV[11]
+local new_max_running, new_rate, new_budget = tonumber(ARGV[7]), ARGV[8], ARGV[9]
+local declared_weight, declared_max_running, declared_rate = ARGV[10], ARGV[11], ARGV[12]
 
 local queue = load_queue(queue_name)
 local done = 1
@@ -17,6 +19,7 @@ if action == 'skip' then customers.recall(queue, partition) end
 if action == 'pause' or action == 'resume' then
   partition = partition_or_new(queue, code)
   partition.paused = action == 'pause'
+  if not (partition.paused or partition.ordered) then unblock(queue, partition) end -- ends Defer(partition=True)
   limits.recheck_fronts(queue, partition)
   touch(queue, partition)
   update_eligibility(queue, partition)
@@ -29,7 +32,7 @@ elseif action == 'change' then
   end
   if partition.exists or is_created then
     local rate = new_rate ~= '' and (new_rate == '0' and '' or new_rate)
-    partition_settings.override(queue, partition, new_weight, new_max_running, rate)
+    partition_settings.override(queue, partition, new_weight, new_max_running, rate, new_budget ~= '' and new_budget)
     limits.recheck_fronts(queue, partition)
     update_eligibility(queue, partition)
   else
@@ -41,6 +44,13 @@ elseif action == 'reset' then
     update_eligibility(queue, partition)
   else
     done = 0
+  end
+elseif action == 'forget' then
+  if partition.exists then
+    partition.rate_usage = nil
+    limits.partition_budget.clear_spending(partition)
+    partition_settings.end_idle_block(queue, partition)
+    update_eligibility(queue, partition)
   end
 elseif action == 'release' then
   if partition.exists and partition.held_by then

@@ -8,7 +8,7 @@ local function waits_only_for_rate(queue, partition, task)
   if partition.paused or partition.held_by or partition_room(partition) == 0 then return false end
   if partition.blocked_until and partition.blocked_seq ~= Clocks.IDLE_BLOCK then return false end
   if partition.ordered and (partition.running > 0 or zfirst(partition.line) ~= ready_member(task)) then return false end
-  return queue.rate or partition.rate
+  return queue.rate or partition.rate or partition.budget
 end
 
 -- @body

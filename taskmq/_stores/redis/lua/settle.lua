@@ -15,7 +15,7 @@
 --          x  dead             reason, error, traceback
 --          X  dead, and the worker has a `dead` hook: the arguments of x
 --          w  wait for steps   workflow, new body
---          c  no deliveries    "index cost,claimed_at,pause " for each delivery of the call that has a limit key
+--          c  no deliveries    "index cost,claimed_at,pause " for each delivery of the call with a limit key or a cost
 --          u  no deliveries    "index claimed_at,uncalled " for each delivery of the call that may return tokens: its
 --                              own if `uncalled` is 1, and those of the rest of its run
 --        last, optionally: "t", and "index ran_for " for each delivery whose duration is known
@@ -42,14 +42,14 @@ local OUTCOMES = {
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
 -- waits outside its ready list. `waits` means a suspension or returned steps (ends_expiry in _rules/transitions.py).
-local function delay_task(queue, task, partition, delay, blocks_partition, waits)
+local function delay_task(queue, task, partition, delay, blocks_partition, waits, is_customer_blocked)
   local due = now + delay
   set(task, 'retry_at', delay > 0 and due or nil)
   if waits or delay == 0 then set(task, 'expires_at', task.numbers.deadline_at) end
   if not partition.ordered then set(task, 'available_at', due) end
   if partition.ordered or (blocks_partition and not partition.plain) then
     make_ready(queue, task, partition)
-    if delay > 0 then block(queue, partition, due, task.seq) end
+    if delay > 0 and not is_customer_blocked then block(queue, partition, due, task.seq) end
   elseif delay > 0 then
     if not partition.plain then partition.aside = partition.aside + 1 end
     wait_until(queue, task, 'A', due)
@@ -64,7 +64,8 @@ local function return_tokens(queue, task, partition, claimed_at)
   if not (queue.rate or partition.rate) or as_text.has_steps(task.text, task.body) then return end
   return_queue_token(queue, claimed_at)
   if partition.rate then
-    limits.partition_rate.return_token(partition, claimed_at)
+    local partition_rate = limits.partition_rate
+    if not partition_rate.find_deferred(partition, task.seq) then partition_rate.return_token(partition, claimed_at) end
     partition_settings.end_idle_block(queue, partition)
     touch(queue, partition)
   end
@@ -114,7 +115,25 @@ end
 local function customer_blocked_until(outcome, argument)
   local has_delay = outcome.action == 'retry' or (outcome.action == 'defer' and not outcome.suspends)
   local delay = has_delay and tonumber(match(argument, '^(%d+),1$'))
-  return delay and delay > 1 and now + delay - 1
+  return delay and delay > 0 and now + delay
+end
+
+-- Apply an outcome to the rate and the budget of the task's customer. Port of _record_usage in sql/operations/settle.py.
+local function record_usage(queue, task, partition, outcome, argument, correction, is_uncalled)
+  local is_deferred = outcome.action == 'defer'
+  if is_deferred and not is_uncalled and partition.rate then
+    limits.partition_rate.add_deferral(partition, task.seq, match(argument, '^%d+') + 0)
+    partition_settings.end_idle_block(queue, partition)
+  elseif not (outcome.returns_task or (is_deferred and is_uncalled)) then
+    limits.partition_rate.remove_deferral(partition, task.seq)
+  end
+  local cost, claimed_at = match(partition.budget and correction or '', '^(%d*),(%d+),')
+  if cost == '' and (outcome.action == 'retry' or outcome.action == 'fail') then cost = '0' end
+  if cost and cost ~= '' then
+    limits.partition_budget.correct(queue, partition, task, cost + 0, claimed_at + 0)
+    partition_settings.end_idle_block(queue, partition)
+  end
+  touch(queue, partition)
 end
 
 -- Settle one delivery. The arguments of its kind begin at ARGV[position]. Port of _rules/transitions.py.
@@ -128,8 +147,12 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
   local claimed_at, uncalled
   if claim then claimed_at, uncalled = match(claim, '^(-?%d+),(%d)$') end
   if uncalled == '1' then return_tokens(queue, task, partition, tonumber(claimed_at)) end
+  if partition.rate or partition.rate_usage or partition.budget then
+    record_usage(queue, task, partition, outcome, ARGV[position], correction, uncalled == '1')
+  end
+  local blocked_until = task.numbers.lent and customer_blocked_until(outcome, ARGV[position])
   if task.numbers.lent then
-    customers.take_back(queue, task, customer_blocked_until(outcome, ARGV[position]))
+    customers.take_back(queue, task, blocked_until)
     partition = get_partition(queue, task.texts.partition)
   end
   local awaited = outcome.suspends and ARGV[position + 1]
@@ -191,7 +214,7 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
     end
     local delay, blocks_partition = match(ARGV[position], '^(%d+),(%d)$')
     if awaited and not suspend(task, awaited) then delay = 0 end
-    delay_task(queue, task, partition, tonumber(delay), blocks_partition == '1', outcome.suspends)
+    delay_task(queue, task, partition, tonumber(delay), blocks_partition == '1', outcome.suspends, blocked_until)
   end
   update_eligibility(queue, partition)
   return '1'

@@ -21,7 +21,8 @@ from tests.support.servers import redis_server
 def test_plans_move(direction: int, tmp_path: Path) -> None:
     urls = [f"sqlite:///{tmp_path}/tasks.db", redis_server().url(f"{tmp_path.name}:")][::direction]
     with App(urls[0]) as source, App(urls[1]) as target:
-        source.queue("default").configure(partition_max_running=2, partition_rate="9/s")
+        source.queue("default").configure(partition_max_running=2, partition_rate="9/s", partition_budget="9/d")
+        source.customer("idle").configure(budget="50/d")
         source.ref("job", partition="basic").enqueue()
         source.partition("default", "idle").configure(weight=3, rate=None)
         source.partition("default", "own").configure(max_running=5)
@@ -30,6 +31,9 @@ def test_plans_move(direction: int, tmp_path: Path) -> None:
         subprocess.run(command, check=True, capture_output=True, cwd=tmp_path)
         plans = {info.code: (info.weight, info.max_running, info.rate) for info in target.store.partitions("default")}
         assert plans == {"basic": (1, 2, Rate.window(9, 1)), "idle": (3, 2, None), "own": (1, 7, Rate.window(9, 1))}
+        budgets = {info.code: str(info.budget) for info in target.store.partitions("default")}
+        assert budgets == {"basic": "9/d", "idle": "50/d", "own": "9/d"}
+        assert str(target.store.customer_record("idle").budget) == "50/d"
 
 
 @pytest.mark.parametrize("direction", [1, -1])

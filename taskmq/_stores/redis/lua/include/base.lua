@@ -16,6 +16,8 @@
 -- @include task             tasks as tables
 -- @include key_usage        how much of a limit key is in use
 -- @include partition_rate   the rate of a partition
+-- @include partition_budget
+--                           the budget of a partition
 -- @include limit_rules      the current limit of a task
 -- @include key_line         which waiting task gets a key's room
 -- @include limits           storing limit keys and their parked tasks

@@ -26,16 +26,20 @@ function budget.parse(text)
   return spending, tonumber(paused_until)
 end
 
+-- Return the time from which a spending no longer matters.
+function budget.kept_until(spending)
+  return spending.charges[1] and spending.charges[#spending.charges].at + span(spending.period) or 0
+end
+
 -- Return the string to store, if any, and the time from which it no longer matters.
 function budget.text(spending, paused_until)
   if paused_until == 0 and not spending.charges[1] then return nil, 0 end
-  local parts, kept_until = {int_text(paused_until) .. ',' .. int_text(spending.period) .. '\n'}, paused_until
+  local parts = {int_text(paused_until) .. ',' .. int_text(spending.period) .. '\n'}
   for _, charge in ipairs(spending.charges) do
     parts[#parts + 1] = int_text(charge.at) .. ',' .. int_text(charge.amount) .. ' '
-    kept_until = max(kept_until, charge.at + span(spending.period))
   end
   parts[#parts + 1] = '\n'
-  return concat(parts), kept_until
+  return concat(parts), max(paused_until, budget.kept_until(spending))
 end
 
 -- Return the time from which this amount fits, or nil if it exceeds the budget.

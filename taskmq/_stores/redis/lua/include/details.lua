@@ -9,6 +9,7 @@
 --                r  its `rate`; R  the rate that its tasks have declared, or "", while an operator has set `rate`
 --                u  "booked parking_booked": its `rate_usage` (partition_rate.lua)
 --                n  the `rationed_until` of `rate_usage`
+--                f  "until seqs": the `deferred_until` of `rate_usage`, and its `deferred` seqs, each with a comma
 --                w  "size,period starts,last": one of the windows of `rate_usage`
 --                q  "0 running": the number of running unpartitioned tasks; t  the queue's `at_rate_until`. Both
 --                   exist only for the code "", in a queue that shares time
@@ -54,6 +55,8 @@ function details.load(queue, partition, text)
       partition.rate_usage = {running = 0, booked = first + 0, parking_booked = second + 0, windows = {}}
     elseif letter == 'n' then
       partition.rate_usage.rationed_until = first + 0
+    elseif letter == 'f' then
+      partition.rate_usage.deferred_until, partition.rate_usage.deferred = first + 0, second
     elseif letter == 'w' then
       local size, period = match(first, '(%d+),(%d+)')
       local starts, last = match(second, '(%d+),(%d+)')
@@ -94,6 +97,7 @@ function details.text(partition)
   if rate_usage then
     text = text .. format('\tu%d %d', rate_usage.booked, rate_usage.parking_booked)
     if rate_usage.rationed_until then text = text .. format('\tn%d', rate_usage.rationed_until) end
+    if rate_usage.deferred then text = text .. format('\tf%d ', rate_usage.deferred_until) .. rate_usage.deferred end
     for name, window in next, rate_usage.windows do
       text = text .. '\tw' .. name .. format(' %d,%d', window.starts, window.last)
     end

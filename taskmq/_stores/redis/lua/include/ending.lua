@@ -409,6 +409,7 @@ end
 -- waits until all are back. Returns whether this task was among them.
 local function lose(queue, task, guessed)
   time_share.record_duration(queue, task, nil)
+  limits.partition_rate.remove_deferral(get_partition(queue, partition_code(task)), task.seq)
   customers.take_back(queue, task)
   local partition, ids, includes_task = get_partition(queue, partition_code(task)), {task.id}, true
   if partition.ordered then

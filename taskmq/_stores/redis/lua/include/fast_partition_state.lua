@@ -130,6 +130,9 @@ local function parse_state(queue, partition, state_text, details_text)
   end
   local has_details = partition.declared or (byte(tag) == 48 and tag ~= '0') -- '0'
   if has_details then details.load(queue, partition, details_text) end
+  if has_details and (partition.declared and partition.declared.budget or (partition.rate_usage or NONE).deferred) then
+    return nil
+  end
   if queue.state.limited and (partition.granted or partition.aside > 0) then return nil end
   if settings.has_customers or not (partition.ordered or follows_plan(partition, queue.plan)) then return nil end
   return is_live == '1'

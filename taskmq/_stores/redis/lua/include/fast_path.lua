@@ -21,6 +21,8 @@
 --     parked_task             a partition has a parked task, or one that has returned from its key
 --     aging_with_partitions   partitions in an aging queue
 --     special_partition       a partition is paused or held
+--     own_budget              an operator has given a customer a budget
+--     deferred_under_rate     a customer with a rate has a deferred task
 --     special_customer        a customer is paused or held
 --     mixed_order             an order has tasks with a customer and others without
 --     plan_not_applied        a change of the queue's plan has not reached a partition yet

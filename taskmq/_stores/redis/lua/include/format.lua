@@ -442,6 +442,7 @@ pattern.SETTINGS = '^(%d),(%d*),(%d*),(%d*),(%d*),(%d),(%d*),(%d*),(%d*),(%d*)\n
 pattern.GENERAL = '\n{"general":' -- the JSON begins with the mark of _rules/fast_paths.py
 pattern.SHARE = '"share":"(%a+)"' -- in the JSON
 pattern.PLAN = '"plan":"(%d*);([%d,]*)"' -- in the JSON: max_running and rate of each parallel partition
+pattern.PLAN_BUDGET = '"partition_budget":"([%d,]+)"'
 pattern.CONFIGURED = '\n.'
 pattern.SERVICE = '^([^,]*),(%d*),(%d*)$'
 pattern.SERVED_AND_REST = '^([^,]*)(.*)$'

@@ -17,7 +17,9 @@
 --   members, scores  the entries read from its ready list
 --   read             reads the next entry; nil at the end
 --   at               how many entries were picked or parked
---   concluded        as for the candidate
+--   concluded        as for the candidate, with the picks that were deferred
+--   tokens           replaces `room` as the limit of its rate if it has deferred tasks, which take no token
+--   budget_left      what remained of its budget, if it has one; `cost` is that of its picks
 --
 -- @export PARK deliver plans queue_candidate start_task write_back
 
@@ -81,16 +83,22 @@ local function full(candidate, member)
   return texts ~= nil and not limits.may_start(candidate.q, member, numbers, texts)
 end
 
-local function take_slot(candidate, member)
+local function take_slot(candidate, view, member)
   if not has_limit(candidate.q, spec_in(member)) then return end
   local numbers, texts = numbers_and_texts(id_in(member))
-  if texts then limits.start(candidate.q, member, numbers, texts) end -- otherwise its record was deleted
+  if not texts then return end -- its record was deleted
+  limits.start(candidate.q, member, numbers, texts)
+  if view.budget_left and texts.terms then
+    view.cost = view.cost + (numbers.slots or 0)
+    if view.cost >= view.budget_left then view.room = 0 end
+  end
 end
 
 -- Add a partition to the heap if this claim may take its next task.
 local function compete(candidate, view)
   local member = view_head(view)
   if member == nil or view.room == 0 then return end
+  if view.tokens == 0 and not limits.partition_rate.find_deferred(view.f, seq_in(member)) then return end
   if candidate.clocks and view.f.plain then
     view.tag = candidate.clocks:unpartitioned_tag(Clocks.priority_of(candidate.q, member))
   elseif candidate.clocks then
@@ -134,7 +142,13 @@ local function new_view(candidate, partition, read)
   if candidate.q.share == 'time' then view.durations, view.running = partition.durations, partition.running end
   if partition.rate then
     local tokens = limits.partition_rate.tokens(partition)
-    view.room, view.parking_room = min(view.room or tokens, tokens), limits.partition_rate.parking_tokens(partition)
+    if partition.rate_usage.deferred then view.tokens = tokens else view.room = min(view.room or tokens, tokens) end
+    view.parking_room = limits.partition_rate.parking_tokens(partition)
+  end
+  if partition.budget then
+    view.budget_left, view.cost = limits.partition_budget.left(candidate.q, partition), 0
+    -- a producer of version 2.0 has ended its block
+    if view.budget_left <= 0 then view.room, view.is_stalled, parked_now = 0, true, parked_now + 1 end
   end
   if candidate.q.limited and details.of(candidate.q, partition).granted then
     view.read, view.forget_granted = granted_tasks.reorder(candidate.q, partition, read, candidate.runs)
@@ -244,7 +258,12 @@ local function take_next(candidate, view)
   view.at, view.taken = view.at + 1, view.taken + 1
   if view.room then view.room = view.room - 1 end
   local member = view.members[view.at]
-  if candidate.gated then take_slot(candidate, member) end
+  if view.tokens and limits.partition_rate.find_deferred(view.f, seq_in(member)) then
+    view.concluded = (view.concluded or 0) + 1
+  elseif view.tokens then
+    view.tokens = view.tokens - 1
+  end
+  if candidate.gated then take_slot(candidate, view, member) end
   return member
 end
 
@@ -398,7 +417,8 @@ local function write_back(candidate)
       if partition.rate then
         limits.partition_rate.count_claim(partition, view.taken - (view.concluded or 0), view.at - view.taken)
       end
-      if view.is_stalled then
+      if partition.budget then limits.partition_budget.charge(queue, partition, view.cost) end
+      if view.is_stalled and view.parking_room == 0 then
         block(queue, partition, limits.partition_rate.parking_opens_at(partition), Clocks.IDLE_BLOCK)
       end
       update_eligibility(queue, partition)

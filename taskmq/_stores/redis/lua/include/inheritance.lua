@@ -2,13 +2,14 @@
 -- sql/operations/customer_settings.py is the reference.
 --
 -- customers      ZSET of "code\0paused;weight;max_running;rate", all with the score 0. A setting is "" unless it is
---                set, and "0" for no maximum or no rate. In a cluster, the key has its own slot
+--                set, and "0" for no maximum or no rate. A budget, or "0", follows after another semicolon, which
+--                version 2.0 rejects. In a cluster, the key has its own slot
 -- inherited:<q>  "done", or "time code" with the start of the copy and its last customer. It counts only while
 --                served:<q> exists, because release 1.5 deletes a queue without this key
 --
 -- @export inheritance
 
-local inheritance = {DONE = 'done', RECORD = '^([^%z]*)%z(%d?);(%d*);(%d*);([%d,]*)$'}
+local inheritance = {DONE = 'done', RECORD = '^([^%z]*)%z(%d?);(%d*);(%d*);([%d,]*);?([%d,]*)$'}
 
 local SLICE = 100
 
@@ -35,12 +36,13 @@ function inheritance.begin(queue)
 end
 
 local function apply_record(queue, record)
-  local code, paused, weight, max_running, rate = match(record, inheritance.RECORD)
+  local code, paused, weight, max_running, rate, budget = match(record, inheritance.RECORD)
   local partition = partition_or_new(queue, code)
   local overridden = partition.declared or NONE
   partition_settings.override(queue, partition, not overridden.weight and tonumber(weight),
     not overridden.max_running and tonumber(max_running),
-    not overridden.rate and rate ~= '' and (rate == '0' and '' or rate))
+    not overridden.rate and rate ~= '' and (rate == '0' and '' or rate),
+    not overridden.budget and budget ~= '' and budget)
   partition.paused = partition.paused or paused == '1'
   limits.recheck_fronts(queue, partition)
   touch(queue, partition)

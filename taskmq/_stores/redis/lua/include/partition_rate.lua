@@ -1,12 +1,14 @@
 -- The rate of a parallel partition. Port of _rules/partition_rate.py, which explains the rule.
 --
 -- A partition's `rate` is the terms of a limit (limit_encoding.py). Its `rate_usage` has the fields `booked` and
--- `windows` of a limit key (key_usage.lua), `parking_booked` and `rationed_until`. details.lua stores both.
+-- `windows` of a limit key (key_usage.lua), `parking_booked`, `rationed_until`, `deferred` and `deferred_until`.
+-- details.lua stores both.
 
 limits.partition_rate = {}
 local partition_rate, usage = limits.partition_rate, limits.usage
 
-local RATIONING_TIME = 60000000
+local RATIONING_TIME, MAX_DEFERRED, DAY = 60000000, 1000, 86400000000
+local MAX_DEFERRAL, ENTRY_LENGTH = 30 * DAY, 9
 
 local function usage_of(partition)
   partition.rate_usage = partition.rate_usage or {running = 0, booked = 0, parking_booked = 0, windows = {}}
@@ -59,6 +61,27 @@ function partition_rate.return_token(partition, claimed_at)
   usage.return_token(usage_of(partition), usage.terms(partition.rate).rate, claimed_at)
 end
 
+-- Return the offset of a task's seq among those that take no token, or nil.
+function partition_rate.find_deferred(partition, seq_text)
+  local deferred = partition.rate_usage and partition.rate_usage.deferred
+  return deferred and find(deferred, seq_text .. ',', 1, true)
+end
+
+function partition_rate.remove_deferral(partition, seq_text)
+  local offset, rate_usage = partition_rate.find_deferred(partition, seq_text), partition.rate_usage
+  if not offset then return end
+  rate_usage.deferred = sub(rate_usage.deferred, 1, offset - 1) .. sub(rate_usage.deferred, offset + ENTRY_LENGTH)
+  if rate_usage.deferred == '' then rate_usage.deferred, rate_usage.deferred_until = nil, nil end
+end
+
+function partition_rate.add_deferral(partition, seq_text, delay)
+  local rate_usage = usage_of(partition)
+  local kept_until = max(rate_usage.deferred_until or 0, now + min(delay, MAX_DEFERRAL) + DAY)
+  partition_rate.remove_deferral(partition, seq_text)
+  rate_usage.deferred = sub((rate_usage.deferred or '') .. seq_text .. ',', -MAX_DEFERRED * ENTRY_LENGTH)
+  rate_usage.deferred_until = kept_until
+end
+
 local function is_newer(window, other)
   if window.last ~= other.last then return window.last > other.last end
   return window.size > other.size or (window.size == other.size and window.period > other.period)
@@ -81,12 +104,15 @@ function partition_rate.adapt(partition)
   local window = rate.period and renew_window(rate_usage.windows, rate)
   local latest = now + (rate.burst - (window and limits.window.tokens(window, now) or 0)) * rate.interval
   rate_usage.booked, rate_usage.parking_booked = min(rate_usage.booked, latest), min(rate_usage.parking_booked, latest)
+  if rate_usage.deferred and rate_usage.deferred_until <= now then
+    rate_usage.deferred, rate_usage.deferred_until = nil, nil
+  end
 end
 
--- Return the time until which an empty partition is kept, for its past starts or for its debt.
+-- Return the time until which an empty partition is kept, for its past starts, its deferred tasks or its debt.
 function partition_rate.kept_until(partition)
   local time, rate_usage = time_share.kept_until(partition), partition.rate_usage
   if not rate_usage then return time end
   for _, window in pairs(rate_usage.windows) do time = max(time, window.last + window.period) end
-  return max(time, rate_usage.booked)
+  return max(time, rate_usage.booked, rate_usage.deferred_until or 0)
 end

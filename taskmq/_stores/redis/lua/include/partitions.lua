@@ -18,7 +18,8 @@
 --                           parked         if ordered, its first parked task; no task behind that may start
 --                           running, run   the number of running tasks and, if ordered, their members in order
 -- overrides:<q>           HASH code → the settings that the tasks have declared (format.lua), only for a partition
---                         that an operator has configured. This is a partition's `declared`
+--                         that an operator has configured. This is a partition's `declared`. The field code\0 has the
+--                         operator's budget, or "0" for none
 -- heads:<len>:<q>:<code>  ZSET of an ordered partition's parked tasks, with their ready-list scores
 -- blocks:<q>              ZSET of blocked partitions (blocked_seq and code), by the end of the block
 --
@@ -87,6 +88,7 @@ local function forget(partition)
     partition.parked_score, partition.tag_priority = nil, nil, false, nil, nil, nil, nil
   partition.has_customers, partition.places, partition.granted, partition.durations = nil, nil, nil, nil
   partition.rate, partition.rate_usage = nil, nil
+  if partition.budget then limits.partition_budget.clear_spending(partition) end
 end
 
 -- Return the partition for a code. Its `exists` field may be false.
@@ -129,6 +131,7 @@ local function get_partition(queue, name)
       partition.max_running, partition.rate = queue.plan.max_running, queue.plan.rate
     end
   end
+  if queue.plan or partition.declared then limits.partition_budget.update(queue, partition) end
   if partition.live and head then
     partition.tag_priority, partition.turn_set, partition.turn_member =
       Clocks.priority_of(queue, head), turn_entry(queue, partition, head)
@@ -203,6 +206,15 @@ local function enforce_rate(queue, partition)
   limits.partition_rate.adapt(partition)
   if not has_ready_tasks(queue, partition) then return partition_settings.end_idle_block(queue, partition) end
   local opens_at = not partition.blocked_until and limits.partition_rate.opens_at(partition)
+  if opens_at and not limits.partition_rate.find_deferred(partition, seq_in((zfirst(partition.line)))) then
+    block(queue, partition, opens_at, Clocks.IDLE_BLOCK)
+  end
+end
+
+-- Block a partition that has ready tasks and no budget left.
+local function enforce_budget(queue, partition)
+  if not has_ready_tasks(queue, partition) then return partition_settings.end_idle_block(queue, partition) end
+  local opens_at = not partition.blocked_until and limits.partition_budget.opens_at(queue, partition)
   if opens_at then block(queue, partition, opens_at, Clocks.IDLE_BLOCK) end
 end
 
@@ -257,6 +269,7 @@ function update_eligibility(queue, partition)
   if partition.has_customers then customers.note_change(queue, partition) end
   if queue.plan and not partition.plain then partition_settings.declare(queue, partition, NONE) end
   if partition.rate then enforce_rate(queue, partition) end
+  if partition.budget then enforce_budget(queue, partition) end
   local can_start = is_eligible(queue, partition)
   if not can_start then
     partition.tag_priority = nil
@@ -281,7 +294,8 @@ function update_eligibility(queue, partition)
   if not can_start and partition.running == 0 and partition.aside == 0 and not stopped(partition)
     and not partition.declared and not has_ready_tasks(queue, partition)
   then
-    local kept_until = limits.partition_rate.kept_until(partition)
+    local kept_until =
+      max(limits.partition_rate.kept_until(partition), limits.partition_budget.kept_until(queue, partition))
     if kept_until > now then return block(queue, partition, kept_until, Clocks.IDLE_BLOCK) end
     forget(partition)
     queue.flows, queue.dirty = queue.flows - 1, true
@@ -312,9 +326,10 @@ local function sync(queue)
     end
     partition.turn_set, partition.turn_member, partition.turn_score = set, member, score
     local has_details = details.save(queue, partition)
+    if partition.is_spending_changed then limits.partition_budget.save(queue, partition) end
     local needs_state = partition.exists and (not partition.live or partition.running > 0 or partition.aside > 0
       or partition.weight ~= 1 or partition.max_running or partition.parked or partition.declared
-      or partition.has_customers or has_details)
+      or partition.has_customers or has_details or partition.budget)
     queue.texts = queue.texts or {}
     if needs_state then
       tag_of(queue, partition)
@@ -326,12 +341,12 @@ local function sync(queue)
   queue.touched = NONE
 end
 
--- ── weight, max_running and rate; port of _rules/partition_settings.py ──
+-- ── weight, max_running, rate and budget; port of _rules/partition_settings.py ──
 
 function partition_settings.read_declared(queue, code)
-  local text = redis.call('HGET', queue_key('overrides', queue.name), code)
-  local weight, max_running = match(text or ',', pattern.DECLARED)
-  return {weight = tonumber(weight), max_running = tonumber(max_running)}
+  local texts = redis.call('HMGET', queue_key('overrides', queue.name), code, code .. '\0')
+  local weight, max_running = match(texts[1] or ',', pattern.DECLARED)
+  return {weight = tonumber(weight), max_running = tonumber(max_running), budget = texts[2] or nil}
 end
 
 local function save_declared(queue, partition)
@@ -376,14 +391,22 @@ end
 
 -- Copy a setting of the queue's plan into a parallel partition, or remove the setting if the plan lacks it.
 function partition_settings.follow_plan(queue, partition, name)
-  declare_setting(queue, partition, name, (queue.plan or NONE)[name])
+  if name ~= 'budget' then return declare_setting(queue, partition, name, (queue.plan or NONE)[name]) end
+  if not partition.budget then limits.partition_budget.clear_spending(partition) end
 end
 
--- Apply an operator's settings. nil keeps a setting. A max_running of 0 removes the maximum, and "" the rate.
-function partition_settings.override(queue, partition, weight, max_running, rate)
+-- Apply an operator's settings. nil keeps a setting. A max_running of 0 removes the maximum, "" the rate, and "0" the
+-- budget.
+function partition_settings.override(queue, partition, weight, max_running, rate, budget)
   partition_settings.end_idle_block(queue, partition)
-  if not (weight or max_running or rate) then return end
-  local declared = partition.declared or {}
+  if not (weight or max_running or rate or budget) then return end
+  local declared, key = partition.declared or {}, queue_key('overrides', queue.name)
+  if budget then
+    declared.budget = budget
+    write('HSET', key, partition.code .. '\0', budget)
+  elseif not partition.declared then
+    write('HDEL', key, partition.code .. '\0') -- a reset by version 2.0 leaves this field
+  end
   if rate then declared.rate, partition.rate = declared.rate or partition.rate or '', rate ~= '' and rate or nil end
   if weight then declared.weight, partition.weight = declared.weight or partition.weight, weight end
   if max_running then
@@ -391,6 +414,7 @@ function partition_settings.override(queue, partition, weight, max_running, rate
     partition.max_running = max_running > 0 and max_running or nil
   end
   partition.declared = declared
+  limits.partition_budget.update(queue, partition)
   save_declared(queue, partition)
   touch(queue, partition)
 end
@@ -398,11 +422,12 @@ end
 -- Replace an operator's settings by the declared ones. Returns false if no setting was overridden.
 function partition_settings.reset(queue, partition)
   local declared = partition.declared
-  write('HDEL', queue_key('overrides', queue.name), partition.code)
+  write('HDEL', queue_key('overrides', queue.name), partition.code, partition.code .. '\0')
   if not declared then return false end
   partition.weight, partition.declared = declared.weight or partition.weight, nil
   if declared.max_running then partition.max_running = declared.max_running > 0 and declared.max_running or nil end
   if declared.rate then partition.rate = declared.rate ~= '' and declared.rate or nil end
+  limits.partition_budget.update(queue, partition)
   partition_settings.end_idle_block(queue, partition)
   touch(queue, partition)
   return true

@@ -53,7 +53,10 @@ local function parse_settings(text)
     rate = tonumber(rate), token_cost = tonumber(token_cost), burst = tonumber(burst),
     is_window = burst ~= nil and sub(burst, 1, 1) == '0', share = match(text, pattern.SHARE),
     needs_general_path = match(text, pattern.GENERAL) ~= nil,
-    plan = plan_rate and {max_running = tonumber(plan_max_running), rate = plan_rate ~= '' and plan_rate or nil}
+    plan = plan_rate and {
+      max_running = tonumber(plan_max_running), rate = plan_rate ~= '' and plan_rate or nil,
+      budget = match(text, pattern.PLAN_BUDGET)
+    }
   }
 end
 

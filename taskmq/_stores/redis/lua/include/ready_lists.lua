@@ -107,7 +107,7 @@ local function enter(queue, task, settings)
   if task.texts.limit then
     if not queue.limited then queue.limited, queue.dirty = true, true end
     -- A task joins the line of its key only from the front of its flow, and needs a token for that under a rate.
-    local may_park = not partition.ordered and not partition.rate
+    local may_park = not partition.ordered and not partition.rate and partition.blocked_seq ~= task.seq
       and not (Clocks.are_used(queue) and has_ready_tasks(queue, partition))
     if may_park and not limits.admits(queue, task) then
       park(queue, task, partition)
@@ -279,11 +279,13 @@ local function promote_in_turns(queue)
 end
 
 -- Return whether only its limit keeps this parked task from starting.
-local function could_start(partition, task)
+local function could_start(queue, partition, task)
   if partition.plain then return true end
   local is_blocked = partition.blocked_until and partition.blocked_seq ~= Clocks.IDLE_BLOCK
   if is_blocked or partition.held_by or partition.paused or partition_room(partition) == 0 then return false end
-  if partition.rate and limits.partition_rate.tokens(partition) == 0 then return false end
+  local has_no_token = partition.rate and limits.partition_rate.tokens(partition) == 0
+  if has_no_token and not limits.partition_rate.find_deferred(partition, task.seq) then return false end
+  if partition.budget and limits.partition_budget.opens_at(queue, partition) then return false end
   if not partition.ordered then return true end
   if partition.running > 0 or partition.parked ~= ready_member(task) then return false end
   local member, score = zfirst(partition.line)
@@ -318,8 +320,8 @@ local function return_parked(queue, claim_limit, maximum)
   local function describe(task)
     local partition = get_partition(queue, partition_code(task))
     local weight = time_share.weight_at_key(queue, partition, task.texts, task.priority)
-    local has_max_running = (partition.max_running or partition.rate) ~= nil
-    return weight, could_start(partition, task), has_max_running, spec_ahead(queue, partition, task)
+    local has_max_running = (partition.max_running or partition.rate or partition.budget) ~= nil
+    return weight, could_start(queue, partition, task), has_max_running, spec_ahead(queue, partition, task)
   end
   local function move(task, postponed_until, is_granted)
     local partition = get_partition(queue, partition_code(task))
