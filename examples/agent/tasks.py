@@ -5,25 +5,50 @@ from __future__ import annotations
 import asyncio
 import os
 
-from examples.agent.services import CarrierError, ToolCall, call_tool, complete
-from taskmq import App, Retry, current
+from examples.agent.services import CarrierError, call_tool, complete
+from taskmq import App, Limit, QueueConfig, Retry, current
 
-app = App(os.environ.get("TASKMQ_URL", "sqlite:///agent.db"))
-
+FREE_BUDGET, PAID_BUDGET = "2000/d", "1000000/d"
+PROVIDER_LIMIT = Limit("provider", budget="60000/m", cost=2000)
+TOOL_RETRY = Retry(max_attempts=3, base="200ms")
 MAX_TURNS, MAX_REMINDERS = 10, 3
 DAY = os.environ.get("AGENT_DAY", "1d")
 
+# Only this queue has a budget, so a customer without tokens can still approve a purchase.
+app = App(
+    os.environ.get("TASKMQ_URL", "sqlite:///agent.db"), queues={"models": QueueConfig(partition_budget=FREE_BUDGET)}
+)
 
-async def ask_model(item: str, findings: list[str], turn: int) -> list[ToolCall]:
-    """Stream the model's words to the reader, and return its tool calls."""
-    current().emit({"turn": turn})  # if this step runs again after a crash, the page discards the turn's earlier words
-    calls = []
-    async for part in complete(item, findings):
-        if isinstance(part, ToolCall):
-            calls.append(part)
-        else:
-            current().emit({"text": part})
-    return calls
+
+@app.task(name="research", queue="models", limit=PROVIDER_LIMIT)
+async def research(item: str) -> list[str]:
+    """Ask the model, and call its tools. All turns are in one task, so begun research finishes before new research."""
+    task = current()
+    retrying, used_tokens = task.using(retry=TOOL_RETRY), 0
+    findings: list[str] = []
+
+    async def ask_model(turn: int) -> list[str]:
+        """Stream the model's words to the reader, and return the names of the tools to call."""
+        nonlocal used_tokens
+        task.emit({"turn": turn})  # if this checkpoint runs again, the page discards the turn's earlier words
+        tools = []
+        async for part in complete(item, findings):
+            if "text" in part:
+                task.emit(part)
+            elif "tool" in part:
+                tools.append(part["tool"])
+            else:
+                used_tokens += part["tokens"]
+                task.report_cost(used_tokens)  # inside the checkpoint, so a replay does not report it again
+        return tools
+
+    for turn in range(MAX_TURNS):
+        if not (tools := await retrying.acheckpoint(f"model-{turn}", ask_model, turn)):
+            break
+        findings += await asyncio.gather(
+            *(retrying.acheckpoint(f"{name}-{turn}", call_tool, name, item) for name in tools)
+        )
+    return findings
 
 
 @app.task(name="render_quote", queue="gpu")
@@ -47,14 +72,10 @@ async def wait_for_approval(item: str) -> bool:
 async def purchase(item: str) -> str:
     """Research an item, and buy it if a person approves."""
     task = current()
-    retrying = task.using(retry=Retry(max_attempts=3, base="200ms"))
-    findings: list[str] = []
-    for turn in range(MAX_TURNS):
-        calls = await retrying.acheckpoint(f"model-{turn}", ask_model, item, findings, turn)
-        if not calls:
-            break
-        steps = (retrying.acheckpoint(f"{call.name}-{turn}", call_tool, call.name, item) for call in calls)
-        findings += await asyncio.gather(*steps)
+    retrying = task.using(retry=TOOL_RETRY)
+    child = await task.aspawn("research", research.message(item))
+    task.emit({"research": child.id})
+    findings = await task.aresult(child)
     quote = await task.aresult(await task.aspawn("quote", render_quote.message(findings)))
     task.emit({"quote": quote})
     if not await wait_for_approval(item):

@@ -8,12 +8,17 @@ from pathlib import Path
 from typing import Annotated
 
 from fastapi import Body, FastAPI, Header, Request
+from fastapi import Path as PathParameter
 from fastapi.responses import FileResponse, JSONResponse, StreamingResponse
 
-from examples.agent.tasks import app, purchase
+from examples.agent import provider
+from examples.agent.tasks import PAID_BUDGET, app, purchase
 from taskmq import InvalidArgument, MessageConflict, TaskFinished, TaskNotFound
 
+Customer = Annotated[str, PathParameter(pattern=r"^\w{1,50}$")]
+
 api = FastAPI()
+api.mount("/provider", provider.api)
 
 
 @api.exception_handler(InvalidArgument)
@@ -31,10 +36,16 @@ async def page() -> FileResponse:
     return FileResponse(Path(__file__).with_name("index.html"))
 
 
-@api.post("/purchases", status_code=202)
-async def start(item: Annotated[str, Body(embed=True, max_length=200)]) -> dict[str, str]:
-    """Start the agent."""
-    return {"id": (await purchase.aenqueue(item)).id}
+@api.post("/customers/{customer}/purchases", status_code=202)
+async def start(customer: Customer, item: Annotated[str, Body(embed=True, max_length=200)]) -> dict[str, str]:
+    """Start the agent. Its children belong to the same customer."""
+    return {"id": (await purchase.using(partition=customer).aenqueue(item)).id}
+
+
+@api.post("/customers/{customer}/upgrade", status_code=204)
+async def upgrade(customer: Customer) -> None:
+    """Give the customer the paid plan, which starts its waiting research at once."""
+    await app.customer(customer, queue="models").aconfigure(budget=PAID_BUDGET)
 
 
 @api.post("/purchases/{task_id}/decision", status_code=204)
