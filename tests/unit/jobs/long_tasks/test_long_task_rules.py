@@ -664,9 +664,9 @@ def test_retried_debounced_task_does_not_run_after_newer_data(app, is_batch):
         is_up = True
         reindex.enqueue(2)
         tasks.run(1)
-        old.retry()
+        assert not old.retry()
         tasks.run(1)
-        assert (written, old.state()) == ([2], TaskState.CANCELLED)
+        assert (written, old.state()) == ([2], TaskState.FAILED)
 
 
 def test_debounced_items_share_a_batch(app):

@@ -7,6 +7,7 @@ from click.testing import CliRunner
 
 from taskmq import App, Debounce, QueueConfig, Retry, TaskState, current, ended, failed, optional
 from taskmq._app.doctor import find_blocked_queues
+from taskmq._operate.actions import bulk
 from taskmq._operate.why.explain import why
 from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq._worker.execution.deaths import settle_and_react
@@ -255,3 +256,104 @@ def test_long_task_with_a_checkpoint_is_retried_beyond_its_expiry(shop):
     shop.run()
     shop.poll(600)
     assert handle.state() is TaskState.RETRYING
+
+
+NESTINGS = [["child"], ["child", "child"], ["step", "child"], ["child", "step"]]
+
+
+@pytest.mark.parametrize("links", NESTINGS, ids=" ".join)
+@pytest.mark.parametrize("route", ["python", "dashboard"])
+@on_each_kind
+def test_bulk_retry_of_a_handler_restarts_the_parents_that_it_has_stopped(shop, links, route):
+    shop.broken.add("leaf")
+    job = shop.job.enqueue(links)
+    shop.follow()
+    shop.finish()
+    shop.broken.clear()
+    query = shop.app.tasks(state="FAILED", handler="part")
+    if route == "python":
+        assert query.retry_all() == 1 + links.count("child")
+    else:
+        assert bulk.RETRY.apply(shop.store, list(query)).done == 1
+    shop.finish()
+    assert (job.state(), shop.calls) == (TaskState.SUCCEEDED, ["leaf", "next"])
+
+
+@on_memory
+def test_bulk_retry_of_one_customer_runs_no_failed_step_of_another(shop):
+    @shop.app.task(name="invoices")
+    def invoices():
+        return [shop.part.using(partition=customer).step(customer) for customer in CUSTOMERS]
+
+    @shop.app.task(name="month")
+    def month():
+        current().result(current().spawn("invoices", invoices.message()))
+
+    shop.broken.update(CUSTOMERS)
+    job = month.enqueue()
+    shop.finish()
+    shop.broken.clear()
+    assert shop.app.tasks(state="FAILED", partition="bolt").retry_all() == 1
+    shop.finish()
+    assert (job.state(), shop.calls) == (TaskState.FAILED, ["bolt"])
+
+
+def run_beyond_the_deadline(shop, links, job_options, **leaf_options):
+    """Run a job with a deadline of 100 s, whose innermost task fails every 40 s. Return the job and that task."""
+
+    @shop.app.task(name="leaf", retry=Retry(backoff="fixed", base=40, jitter=False), **leaf_options)
+    def leaf(_):
+        if shop.broken:
+            raise ConnectionError("the printer is offline")
+        shop.calls.append("leaf")
+
+    @shop.app.task(name="owner")
+    def owner(links):
+        handler = owner if links[1:] else leaf
+        if links[0] == "step":
+            return handler.step(links[1:])
+        child = current().spawn("child", handler.message(links[1:]))
+        return current().result(child) if links[0] == "child" else current().sleep("pause", 60)
+
+    shop.broken.add("leaf")
+    job = owner.using(deadline="100s", **job_options).enqueue(links)
+    shop.finish()
+    shop.follow()
+    for _ in range(4):
+        shop.poll(35)
+        shop.finish()
+    return job, *shop.app.tasks(handler="leaf")
+
+
+@pytest.mark.parametrize("links", [["step"], *NESTINGS], ids=" ".join)
+@pytest.mark.parametrize("ordered_task", ["job", "leaf"])
+@on_each_kind
+def test_job_that_fails_until_its_deadline_holds_the_order(shop, links, ordered_task):
+    order = {"ordered_by": "offer"}
+    job_options, leaf_options = (order, {}) if ordered_task == "job" else ({}, order)
+    job, leaf = run_beyond_the_deadline(shop, links, job_options, **leaf_options)
+    assert (job.state(), leaf.reason, leaf.attempt, shop.calls) == (TaskState.FAILED, "expired", 3, [])
+    shop.broken.clear()
+    shop.app.tasks(state="FAILED").retry_all()
+    shop.finish()
+    assert (job.state(), shop.calls) == (TaskState.SUCCEEDED, ["leaf", "next"])
+
+
+@on_memory
+def test_job_without_an_order_still_expires(shop):
+    job, leaf = run_beyond_the_deadline(shop, ["step"], {})
+    assert (job.state(), leaf.state) == (TaskState.EXPIRED, TaskState.CANCELLED)
+
+
+@on_memory
+def test_child_that_is_not_awaited_is_retried_beyond_the_deadline_of_its_parent(shop):
+    job, leaf = run_beyond_the_deadline(shop, ["forgotten child"], {"ordered_by": "offer"})
+    assert (job.state(), leaf.state) == (TaskState.SUCCEEDED, TaskState.RETRYING)
+
+
+@on_each_kind
+def test_bulk_retry_counts_the_children_that_it_retries_with_their_parents(shop):
+    shop.broken.add("leaf")
+    shop.job.enqueue(["child", "child"])
+    shop.finish()
+    assert shop.app.tasks(state="FAILED").retry_all() == 3
