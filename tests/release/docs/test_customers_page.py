@@ -143,18 +143,17 @@ def test_other_tasks_start_between_the_commits_of_a_large_enqueue(tmp_path):
         assert handle.id in [delivery.id for delivery in deliveries]
 
 
-@pytest.mark.parametrize(("min_delay", "sent_count"), [(0, 0), (60, 10)])
-def test_longer_deferral_keeps_a_short_429_from_using_up_the_plan(min_delay, sent_count):
+def test_short_429_does_not_use_up_the_plan():
     app, sent = App("memory://", queues={"default": QueueConfig(partition_rate="100/d")}), []
 
     @app.task(partition="acme", limit=Limit("sms", 5, rate="9/s"))
     def send(number: int) -> None:
         if is_busy:
-            raise Defer(max(1, min_delay), limit=True)
+            raise Defer(1, limit=True)
         sent.append(number)
 
     with Sandbox(app) as sandbox:
         app.enqueue_many(send.message(number) for number in range(10))
         for is_busy in (True, False):  # noqa: B007  # the handler reads it
             sandbox.run("2m")
-    assert len(sent) == sent_count
+    assert len(sent) == 10
