@@ -1,8 +1,8 @@
 """Keep a call from passing the earlier inbox rows of its order. Only an app with an inbox imports this module.
 
 Before an ordered or debounced call is stored, one statement lists the rows of its customer and those without one. The
-caller converts the rows of its own order. It waits for a row that a worker is converting or whose handler it lacks, and
-raises if a row stays.
+caller converts the rows of the call's order. It waits for a row that a worker is converting or whose handler it lacks,
+and raises if that row is still pending after ``MAX_WAIT``.
 """
 
 import os
@@ -71,11 +71,11 @@ class EarlierRows:
         if store.assumes_commit or store.name == "memory":
             self._convert_in_test(call, store, connection)
             return
-        with self._borrow_table() as table, suppress(MissingTable):  # a migration may enqueue before it creates that
+        with self._borrow_table() as table, suppress(MissingTable):  # a migration may enqueue before the table exists
             try:
                 self._convert_rows(call, table, connection if table.is_in_store or only_checks else None)
             except MissingColumn, MissingPrivilege:
-                table.check()  # its error has the statement that helps
+                table.check()  # its error has the statement that corrects the table
                 raise
 
     def _convert_in_test(self, call: _Call, store: Store, connection: Any) -> None:
@@ -90,12 +90,12 @@ class EarlierRows:
             except TransportUnavailable:
                 self._store_without_inbox = store
                 return
-            self._clear(call, table, entries)
+            self._convert_listed(call, table, entries)
 
     def _convert_rows(self, call: _Call, table: InboxTable, connection: Any) -> None:
         engine = table.connection.engine
         if connection is None:
-            self._clear(call, table, _retry_once(call, table))
+            self._convert_listed(call, table, call.list_rows_reconnecting(table))
             return
         if engine == "postgresql":  # the caller's search_path may differ, and an error would abort its transaction
             self._schema = self._schema or table.read_schema()
@@ -104,10 +104,10 @@ class EarlierRows:
             caller, self._app.config, "the caller's database", is_in_store=True, schema=self._schema
         )
         if engine == "sqlite":  # the caller may hold the write lock, and sees all committed rows
-            self._clear(call, caller_table, call.list_rows(caller_table), max_wait=0.0)
+            self._convert_listed(call, caller_table, call.list_rows(caller_table), waits=False)
         elif engine == "mysql" or caller_table.may_have_rows(call.customers, call.skipped_handlers):
             # A separate transaction converts the committed rows, so that the caller's does not keep them locked.
-            self._clear(call, table, _retry_once(call, table))
+            self._convert_listed(call, table, call.list_rows_reconnecting(table))
             entries = call.list_rows(caller_table, only_uncommitted=True)
             if entries := [entry for entry in entries if entry.error is None]:
                 self._convert_own_rows(call, table, caller, caller_table, entries)
@@ -117,22 +117,26 @@ class EarlierRows:
     ) -> None:
         """Convert the rows that the caller's open transaction has inserted. Its snapshot may also show other rows."""
         committed_ids = {entry.id for entry in call.list_rows(table)}
-        if row_ids := {entry.id for entry in entries} - committed_ids:
+        if new_entries := [entry for entry in entries if entry.id not in committed_ids]:
             with caller.in_utc():
-                new_entries = [entry for entry in entries if entry.id in row_ids]
                 if earlier_ids := self._find_earlier_ids(call, caller_table, new_entries):
-                    own_ids = set(caller_table.lock_ids(earlier_ids))  # the others have been converted since
-                    self._clear(call, caller_table, [entry for entry in entries if entry.id in own_ids], max_wait=0.0)
+                    locked_ids = set(caller_table.lock_ids(earlier_ids))  # the others have been converted since
+                    own_entries = [entry for entry in entries if entry.id in locked_ids]
+                    self._convert_listed(call, caller_table, own_entries, waits=False)
 
-    def _clear(self, call: _Call, table: InboxTable, entries: list[Entry], max_wait: float | None = None) -> None:
+    def _convert_listed(self, call: _Call, table: InboxTable, entries: list[Entry], *, waits: bool = True) -> None:
         """Convert or wait for those of the listed rows that precede the call."""
-        wait = MAX_WAIT if max_wait is None else max_wait
-        row_ids, give_up_at = None, monotonic() + wait
+        max_wait = MAX_WAIT if waits else 0.0
+        row_ids, give_up_at = None, monotonic() + max_wait
         while (earlier_ids := self._find_earlier_ids(call, table, entries)) and not call.only_checks:
             if row_ids is not None and len(earlier_ids) < len(row_ids):
-                give_up_at = monotonic() + wait
+                give_up_at = monotonic() + max_wait
             elif row_ids is not None and monotonic() >= give_up_at:
-                raise _unconverted_error(table, earlier_ids[0])
+                raise UnconvertedRow(
+                    f"the task would pass row {earlier_ids[0]} of the inbox {table.name!r}, which may be in its order "
+                    "and which this call cannot convert: commit the row if it is yours, let a worker convert or reject "
+                    "it, and repeat the call"
+                )
             elif row_ids is not None:
                 time.sleep(POLL_INTERVAL)
             row_ids = earlier_ids
@@ -195,20 +199,12 @@ class _Call:
     def list_rows(self, table: InboxTable, *, only_uncommitted: bool = False) -> list[Entry]:
         return table.list_rows(self.customers, self.skipped_handlers, only_uncommitted=only_uncommitted)
 
-
-def _retry_once(call: _Call, table: InboxTable) -> list[Entry]:
-    """List the rows, on a new connection if the server has closed the idle one."""
-    if table.connection.driver_connection is not None:
-        with suppress(TransportUnavailable):
-            return call.list_rows(table)
-    return call.list_rows(table)
-
-
-def _unconverted_error(table: InboxTable, row_id: int) -> UnconvertedRow:
-    return UnconvertedRow(
-        f"the task would pass row {row_id} of the inbox {table.name!r}, which may be in its order and which this call "
-        "cannot convert: commit the row if it is yours, let a worker convert or reject it, and repeat the call"
-    )
+    def list_rows_reconnecting(self, table: InboxTable) -> list[Entry]:
+        """List the rows, on a new connection if the server has closed the idle one."""
+        if table.connection.driver_connection is not None:
+            with suppress(TransportUnavailable):
+                return self.list_rows(table)
+        return self.list_rows(table)
 
 
 def _close_tables(tables: list[InboxTable], pid: int) -> None:
