@@ -119,8 +119,8 @@ def _safe_attributes(item: Any) -> dict[str, Any]:
 def _literals(error: BaseException | None = None) -> set[str]:
     """Return the string literals of the functions on the current stack, and of those in an exception's tracebacks."""
     tracebacks = [walk_tb(member.__traceback__) for member in error_chain(error)] if error else []
-    functions = {frame.f_code for frame, _ in chain(walk_stack(sys._getframe()), *tracebacks)}
-    return {constant for function in functions for constant in function.co_consts if isinstance(constant, str)}
+    code_objects = {frame.f_code for frame, _ in chain(walk_stack(sys._getframe()), *tracebacks)}
+    return {constant for code in code_objects for constant in code.co_consts if isinstance(constant, str)}
 
 
 def _literal_or_omitted(text: object, literals: set[str]) -> str:

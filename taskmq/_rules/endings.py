@@ -85,8 +85,8 @@ def effects_of(facts: EndingFacts) -> Effects:
     if state is not TaskState.FAILED:
         is_moved = error is not None  # the task continues in another store
         # A root never starts, although its steps do. The key of a replaceable task is taken over by the next call.
-        has_no_use_for_key = not (facts.has_started or facts.has_steps or facts.is_replaceable or is_moved)
-        frees_key = facts.key_ends_with_task or has_no_use_for_key
+        is_key_unused = not (facts.has_started or facts.has_steps or facts.is_replaceable or is_moved)
+        frees_key = facts.key_ends_with_task or is_key_unused
         return Effects(state, reason, error, False, frees_key, None if is_moved else "aborted", None)
     exclusion = "skipped" if error == SKIPPED else facts.decision
     return Effects(
