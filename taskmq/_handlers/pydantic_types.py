@@ -14,6 +14,10 @@ from taskmq._handlers.respelling import Shape, parts_by_key, respell, unknown_al
 from taskmq._utils.field_types import Member, walk
 
 _CONSTRAINT_MODULES = ("pydantic", "annotated_types")
+_PARSERS = frozenset(
+    {"BeforeValidator", "EncodedBytes", "EncodedStr", "InstanceOf", "Json", "PlainValidator", "WrapValidator"}
+)
+"""The metadata that builds a value from other input. Outside a model, the caller passes the value itself."""
 _ONLY_STRINGS = r'[\[{](?:"[^"\\]*+"[,:]?+)*+[\]}]'
 _ANY_FRACTION = r"(?:^|[:,\[])\s*+-?\d++[.eE]"
 _SIMPLE_MODULES = frozenset({"builtins", "datetime", "decimal", "uuid"})
@@ -76,6 +80,7 @@ def constraints_of(member: Member) -> list[Any]:
         item
         for item in member.metadata
         if (type(item).__module__.startswith(_CONSTRAINT_MODULES) or is_pydantic(item))
+        and type(item).__name__ not in _PARSERS
         and getattr(item, "discriminator", None) is None
         and member.annotation is not type(None)
     ]

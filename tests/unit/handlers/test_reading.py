@@ -155,6 +155,24 @@ def test_json_that_matches_no_value_is_rejected(annotation, json, error):
 
 
 @pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (pydantic.Base64Str, "hello!"),
+        (pydantic.Base64Bytes, b"hello!"),
+        (pydantic.Json[dict[str, int]], {"count": 1}),
+        (Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split(","))], ["a", "b"]),
+        (pydantic.InstanceOf[Card], Card("1")),
+    ],
+)
+def test_value_is_not_parsed_a_second_time(annotation, value, app):
+    def echo(item: annotation) -> annotation:
+        return item
+
+    with Sandbox(app):
+        assert app.task(name="echo")(echo).enqueue(value).result() == value
+
+
+@pytest.mark.parametrize(
     ("annotation", "json", "value"),
     [
         (bool | None, "1", True),
