@@ -149,6 +149,7 @@ def test_seed_repeats_exactly(store: str) -> None:
 
 
 def test_fixed_seeds_use_every_feature() -> None:
-    assert {feature.__name__ for feature in PAIR_FEATURES} <= {*FEATURES, "Inbox"}  # that one has --inbox
+    separate_features = ("Inbox", "CustomerBudget")  # --inbox and test_partition_budget.py simulate these
+    assert {feature.__name__ for feature in PAIR_FEATURES} <= {*FEATURES, *separate_features}
     specs = [spec for seed in range(100) for _, spec in scenario_of(seed, "sqlite").tasks]
     assert {name for spec in specs for name in spec.features} == set(FEATURES)
