@@ -7,11 +7,15 @@ local code, key = ARGV[3], shared_prefix .. 'customers'
 
 local stored_record = redis.call('ZRANGEBYLEX', key, '[' .. code .. '\0', '(' .. code .. '\1')[1]
 local fields = {select(2, match(stored_record or '\0;;;', inheritance.RECORD))}
-for i = 1, 5 do
+for i = 1, 4 do
   if ARGV[3 + i] ~= '=' then fields[i] = ARGV[3 + i] end
 end
-if fields[5] == '' then fields[5] = nil end
 if stored_record then write('ZREM', key, stored_record) end
 if concat(fields) ~= '' then write('ZADD', key, '0', code .. '\0' .. concat(fields, ';')) end
+if ARGV[8] ~= '=' then
+  local stored_budget = redis.call('ZRANGEBYLEX', key, '[' .. code .. '\1', '(' .. code .. '\2')[1]
+  if stored_budget then write('ZREM', key, stored_budget) end
+  if ARGV[8] ~= '' then write('ZADD', key, '0', code .. '\1\0' .. ARGV[8]) end
+end
 send()
 return 1

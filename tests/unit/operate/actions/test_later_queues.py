@@ -12,9 +12,10 @@ from random import Random
 import pytest
 from click.testing import CliRunner
 
-from taskmq import App, InvalidArgument, Rate
+from taskmq import App, Budget, InvalidArgument, Rate
 from taskmq._operate.actions import customer_records
 from taskmq._stores.base import Claim, Settle, Settlement
+from taskmq._stores.common.inheritance import all_records
 from taskmq._stores.redis.store import RedisStore
 from taskmq._stores.sql.statements.queue_ranking import QueueRanker
 from taskmq._stores.values.customer_settings import NO_RECORD, SLICE
@@ -84,6 +85,21 @@ def test_plan_covers_a_later_queue_until_it_is_reset(app):
     assert app.customer("acme").reset() == ["default", "new"]
     enqueue(app, "newer", *["acme"] * 3)
     assert claimed_customers(app, "newer") == ["acme"] * 3
+
+
+def test_budgets_and_other_settings_cover_a_later_queue_across_slices(app):
+    codes = [f"c{number}" for number in range(SLICE + 20)]  # some codes begin with others
+    app.store.change_customer("a", {"budget": Budget(1, 60)})
+    for amount, code in enumerate(codes, 2):
+        app.store.change_customer(code, {"max_running": 1, "budget": Budget(amount, 60)})
+    plans = {"a": (None, Budget(1, 60))} | {code: (1, Budget(amount, 60)) for amount, code in enumerate(codes, 2)}
+    pages = all_records(app.store)
+    assert {code: (record.max_running, record.budget) for page in pages for code, record in page.items()} == plans
+    enqueue(app, "new", "a")
+    assert claimed_customers(app, "new") == ["a"]
+    assert {info.code: (info.max_running, info.budget) for info in app.store.partitions("new")} == plans
+    app.customer("c1").reset()
+    assert (app.store.customer_record("c1"), app.store.customer_record("c10").budget) == (NO_RECORD, Budget(12, 60))
 
 
 def test_queue_that_is_created_again_inherits_again(app):

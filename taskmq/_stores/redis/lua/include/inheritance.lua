@@ -2,14 +2,15 @@
 -- sql/operations/customer_settings.py is the reference.
 --
 -- customers      ZSET of "code\0paused;weight;max_running;rate", all with the score 0. A setting is "" unless it is
---                set, and "0" for no maximum or no rate. A budget, or "0", follows after another semicolon, which
---                version 2.0 rejects. In a cluster, the key has its own slot
--- inherited:<q>  "done", or "time code" with the start of the copy and its last customer. It counts only while
---                served:<q> exists, because release 1.5 deletes a queue without this key
+--                set, and "0" for no maximum or no rate. A budget, or "0", is a second member, "code\1\0budget":
+--                version 2.0 then keeps it when it changes the first one, and fails when it would copy it. In a
+--                cluster, the key has its own slot
+-- inherited:<q>  "done", or "time code" with the start of the copy and its last member up to the \0. It counts only
+--                while served:<q> exists, because release 1.5 deletes a queue without this key
 --
 -- @export inheritance
 
-local inheritance = {DONE = 'done', RECORD = '^([^%z]*)%z(%d?);(%d*);(%d*);([%d,]*);?([%d,]*)$'}
+local inheritance = {DONE = 'done', RECORD = '^([^%z]*)%z(%d?);(%d*);(%d*);([%d,]*)$'}
 
 local SLICE = 100
 
@@ -35,14 +36,15 @@ function inheritance.begin(queue)
   end
 end
 
-local function apply_record(queue, record)
-  local code, paused, weight, max_running, rate, budget = match(record, inheritance.RECORD)
+local function apply_record(queue, code, record)
+  local _, paused, weight, max_running, rate = match(record, inheritance.RECORD)
+  local budget = match(record, '\1%z(.*)')
   local partition = partition_or_new(queue, code)
   local overridden = partition.declared or NONE
-  partition_settings.override(queue, partition, not overridden.weight and tonumber(weight),
-    not overridden.max_running and tonumber(max_running),
+  partition_settings.override(queue, partition, not overridden.weight and tonumber(weight or ''),
+    not overridden.max_running and tonumber(max_running or ''),
     not overridden.rate and rate ~= '' and (rate == '0' and '' or rate),
-    not overridden.budget and budget ~= '' and budget)
+    not overridden.budget and budget)
   partition.paused = partition.paused or paused == '1'
   limits.recheck_fronts(queue, partition)
   touch(queue, partition)
@@ -52,15 +54,15 @@ end
 -- Copy the records that follow `position` into a queue, and return the new position.
 function inheritance.copy(queue, position, records)
   local codes = {}
-  for i = 1, #records do codes[i] = match(records[i], '^[^%z]*') end
+  for i = 1, #records do codes[i] = match(records[i], '^[^%z\1]*') end
   if records[1] then
     promote(queue)
     load_partitions(queue, codes)
-    for i = 1, #records do apply_record(queue, records[i]) end
+    for i = 1, #records do apply_record(queue, codes[i], records[i]) end
     customers.lend_heads(queue)
     release_missed_slots(queue)
   end
-  position = #records < SLICE and inheritance.DONE or match(position, '^%d+ ') .. codes[SLICE]
+  position = #records < SLICE and inheritance.DONE or match(position, '^%d+ ') .. match(records[SLICE], '^[^%z]*')
   inheritance.store_position(queue, position)
   return position
 end
