@@ -21,7 +21,7 @@ from taskmq import (
     TaskState,
     ended,
 )
-from taskmq._stores.base import Settle, Settlement
+from taskmq._stores.base import Settle, Settlement, WorkerInfo
 from taskmq._stores.registry import open_schema
 from taskmq.outcome import Dead, Defer
 from taskmq.testing import Sandbox
@@ -170,6 +170,13 @@ def test_django_task_with_partition_none_inherits_no_customer(backend):
         handle = sell.enqueue()
         sandbox.run()
         assert [app.get(task_id).partition for task_id in handle.result()] == [None, "acme"]
+
+
+def test_budget_beside_an_old_worker_is_rejected_at_the_call(shop):
+    details = {"host": "h", "pid": 1, "queues": ["q"], "pool": "solo", "concurrency": 1, "started_at": 0}
+    shop.app.store.heartbeat(WorkerInfo(id="old", version="2.0.0", **details), 60_000_000)
+    with shop.atomic(), pytest.raises(ConfigError, match="upgrade all workers"):
+        shop.app.queue("q").configure(partition_budget="1000/d")
 
 
 def test_duplicates_and_rejections_show_at_the_call(shop):
