@@ -3,7 +3,7 @@
 -- ARGV   3 code, 4 paused, 5 weight, 6 max_running, 7 rate, 8 budget; each is "=" to keep it
 -- reply  1
 
-local code, key = ARGV[3], shared_prefix .. 'customers'
+local code, budget, key = ARGV[3], ARGV[8], shared_prefix .. 'customers'
 
 local stored_record = redis.call('ZRANGEBYLEX', key, '[' .. code .. '\0', '(' .. code .. '\1')[1]
 local fields = {select(2, match(stored_record or '\0;;;', inheritance.RECORD))}
@@ -12,10 +12,10 @@ for i = 1, 4 do
 end
 if stored_record then write('ZREM', key, stored_record) end
 if concat(fields) ~= '' then write('ZADD', key, '0', code .. '\0' .. concat(fields, ';')) end
-if ARGV[8] ~= '=' then
+if budget ~= '=' then
   local stored_budget = redis.call('ZRANGEBYLEX', key, '[' .. code .. '\1', '(' .. code .. '\2')[1]
   if stored_budget then write('ZREM', key, stored_budget) end
-  if ARGV[8] ~= '' then write('ZADD', key, '0', code .. '\1\0' .. ARGV[8]) end
+  if budget ~= '' then write('ZADD', key, '0', code .. '\1\0' .. budget) end
 end
 send()
 return 1
