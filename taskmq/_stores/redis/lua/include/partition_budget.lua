@@ -45,7 +45,7 @@ end
 
 -- Return the time until which an empty partition is kept for its spending.
 function partition_budget.kept_until(queue, partition)
-  return partition.budget and budget.kept_until(spending_of(queue, partition)) or 0
+  return budget.kept_until(spending_of(queue, partition))
 end
 
 function partition_budget.charge(queue, partition, cost)

@@ -294,8 +294,8 @@ function update_eligibility(queue, partition)
   if not can_start and partition.running == 0 and partition.aside == 0 and not stopped(partition)
     and not partition.declared and not has_ready_tasks(queue, partition)
   then
-    local kept_until =
-      max(limits.partition_rate.kept_until(partition), limits.partition_budget.kept_until(queue, partition))
+    local kept_until = limits.partition_rate.kept_until(partition)
+    if partition.budget then kept_until = max(kept_until, limits.partition_budget.kept_until(queue, partition)) end
     if kept_until > now then return block(queue, partition, kept_until, Clocks.IDLE_BLOCK) end
     forget(partition)
     queue.flows, queue.dirty = queue.flows - 1, true
