@@ -1,4 +1,4 @@
-"""Compare the CPU time of a task under a plan's budget and under its rate, and claims beside an exhausted customer.
+"""Compare the CPU time of a task under a plan's budget and its rate, and with an exhausted customer's backlog.
 
 The CPU time is that of this process and of the store's server, from the enqueue to the settle, among 1,000 customers.
 
@@ -60,8 +60,9 @@ def measure(store: str, task_count: int) -> None:
         exhaust_customer(with_backlog, task_count)
         settle_down(store)
         sides = [partial(cpu_time_per_task, store, app, None) for app in (with_budget, with_backlog)]
-        alone, beside = alternate(sides, ROUNDS)
-        report(f"beside {task_count:,} tasks without budget", NAMES[store], beside, duration, beside.over(alone))
+        usual_time, backlog_time = alternate(sides, ROUNDS)
+        row = f"with {task_count:,} tasks of an exhausted customer"
+        report(row, NAMES[store], backlog_time, duration, backlog_time.over(usual_time))
 
 
 if __name__ == "__main__":

@@ -24,9 +24,9 @@ async def complete(item: Annotated[str, Body()], findings: Annotated[list[str], 
 
     async def lines() -> AsyncIterator[str]:
         text = f"I have {len(findings)} findings and will get a quote." if findings else f"Let me look for {item}."
-        words = [{"text": f"{word} "} for word in text.split()]
-        tools = [{"tool": name} for name in (() if findings else ("search", "stock", "price"))]
-        for part in (*words, *tools, {"tokens": TOKENS_PER_ANSWER}):
+        text_parts = [{"text": f"{word} "} for word in text.split()]
+        tool_parts = [{"tool": name} for name in (() if findings else ("search", "stock", "price"))]
+        for part in (*text_parts, *tool_parts, {"tokens": TOKENS_PER_ANSWER}):
             await asyncio.sleep(TOKEN_DELAY)
             yield f"{json.dumps(part)}\n"
 

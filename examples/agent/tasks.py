@@ -31,22 +31,22 @@ async def research(item: str) -> list[str]:
         """Stream the model's words to the reader, and return the names of the tools to call."""
         nonlocal used_tokens
         task.emit({"turn": turn})  # if this checkpoint runs again, the page discards the turn's earlier words
-        tools = []
+        tool_names = []
         async for part in complete(item, findings):
             if "text" in part:
                 task.emit(part)
             elif "tool" in part:
-                tools.append(part["tool"])
+                tool_names.append(part["tool"])
             else:
                 used_tokens += part["tokens"]
                 task.report_cost(used_tokens)  # inside the checkpoint, so a replay does not report it again
-        return tools
+        return tool_names
 
     for turn in range(MAX_TURNS):
-        if not (tools := await retrying.acheckpoint(f"model-{turn}", ask_model, turn)):
+        if not (tool_names := await retrying.acheckpoint(f"model-{turn}", ask_model, turn)):
             break
         findings += await asyncio.gather(
-            *(retrying.acheckpoint(f"{name}-{turn}", call_tool, name, item) for name in tools)
+            *(retrying.acheckpoint(f"{name}-{turn}", call_tool, name, item) for name in tool_names)
         )
     return findings
 

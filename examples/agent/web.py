@@ -44,7 +44,7 @@ async def start(customer: Customer, item: Annotated[str, Body(embed=True, max_le
 
 @api.post("/customers/{customer}/upgrade", status_code=204)
 async def upgrade(customer: Customer) -> None:
-    """Give the customer the paid plan, which starts its waiting research at once."""
+    """Give the customer the paid plan, which starts its waiting research immediately."""
     await app.customer(customer, queue="models").aconfigure(budget=PAID_BUDGET)
 
 

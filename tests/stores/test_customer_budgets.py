@@ -179,7 +179,7 @@ def test_cost_is_compared_with_the_current_budget_of_its_key(service):
     assert service.drain() == 1
 
 
-def test_budget_is_rejected_beside_a_worker_that_would_ignore_it(service):
+def test_budget_is_rejected_while_a_worker_would_ignore_it(service):
     service.plan(partition_budget="1000/d")
     details = {"host": "h", "pid": 1, "queues": ["default"], "pool": "solo", "concurrency": 1, "started_at": 0}
     service.store.heartbeat(WorkerInfo(id="old", version="2.0.0", **details), 60 * SECOND)

@@ -13,14 +13,14 @@ from taskmq._stores.common.limit_rules import stored_rules
 from taskmq.state import TaskInfo, TaskState
 
 MAX_SERIES = 100
-"""The number of limit keys, and of pairs of a queue and a customer, that the metrics have."""
+"""The maximum number of limit keys in the metrics, and of pairs of a queue and a customer."""
 
 
 class Usage(NamedTuple):
     """The selected limit keys and customers.
 
     * ``keys``: The state of each key, with the amount of its budget if it has one.
-    * ``customers``: The status of each customer in a queue, with the time since which it waits, if it does.
+    * ``customers``: The status of each customer in a queue, with the start of its longest wait, or None.
     """
 
     keys: Sequence[tuple[LimitInfo, int | None]] = ()
@@ -60,13 +60,13 @@ def _read_customers(
         (queue, code): since for queue, backlog in backlogs.items() for code, since in backlog.since_by_customer.items()
     }
     pairs = dict.fromkeys([*sorted(waits, key=waits.__getitem__), *((task.queue, task._customer) for task in tasks)])
-    customers = [(queue, code) for queue, code in pairs if code is not None and not code.startswith("!")]
+    customers = [(queue, code) for queue, code in pairs if code is not None and not code.startswith("!")][:MAX_SERIES]
     codes_by_queue = defaultdict[str, list[str]](list)
-    for queue, code in customers[:MAX_SERIES]:
+    for queue, code in customers:
         codes_by_queue[queue].append(code)
     infos = {
         (queue, info.code): info
         for queue, codes in codes_by_queue.items()
         for info in store.partitions(queue, codes, limit=MAX_SERIES)
     }
-    return [(infos.get(pair) or partition_without_state(*pair), waits.get(pair)) for pair in customers[:MAX_SERIES]]
+    return [(infos.get(pair) or partition_without_state(*pair), waits.get(pair)) for pair in customers]

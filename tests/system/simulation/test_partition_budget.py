@@ -24,7 +24,7 @@ class Call(NamedTuple):
 
 
 class Service:
-    """A free customer with a large backlog beside one without a budget. Both use the provider's key."""
+    """A free customer with a large backlog, and one without a budget. Both use the provider's key."""
 
     def __init__(self, seed, url="memory://"):
         self.random, self.began_at = Random(seed), time.monotonic()

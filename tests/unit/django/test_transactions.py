@@ -172,7 +172,7 @@ def test_django_task_with_partition_none_inherits_no_customer(backend):
         assert [app.get(task_id).partition for task_id in handle.result()] == [None, "acme"]
 
 
-def test_budget_beside_an_old_worker_is_rejected_at_the_call(shop):
+def test_budget_is_rejected_at_the_call_while_an_old_worker_runs(shop):
     details = {"host": "h", "pid": 1, "queues": ["q"], "pool": "solo", "concurrency": 1, "started_at": 0}
     shop.app.store.heartbeat(WorkerInfo(id="old", version="2.0.0", **details), 60_000_000)
     with shop.atomic(), pytest.raises(ConfigError, match="upgrade all workers"):

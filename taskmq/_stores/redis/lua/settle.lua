@@ -42,6 +42,7 @@ local OUTCOMES = {
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
 -- waits outside its ready list. `waits` means a suspension or returned steps (ends_expiry in _rules/transitions.py).
+-- If `is_customer_blocked` is set, the customer's block covers the delay, so the order gets none.
 local function delay_task(queue, task, partition, delay, blocks_partition, waits, is_customer_blocked)
   local due = now + delay
   set(task, 'retry_at', delay > 0 and due or nil)

@@ -17,9 +17,10 @@
 --   members, scores  the entries read from its ready list
 --   read             reads the next entry; nil at the end
 --   at               how many entries were picked or parked
---   concluded        as for the candidate, with the picks that were deferred
+--   exempt_count     how many of its picks take no token, because they were deferred or only conclude their steps
 --   tokens           replaces `room` as the limit of its rate if it has deferred tasks, which take no token
---   budget_left      what remained of its budget, if it has one; `cost` is that of its picks
+--   budget_left      what remained of its budget before this claim, if it has one
+--   cost             the total cost of its picks, if it has a budget
 --
 -- @export PARK deliver plans queue_candidate start_task write_back
 
@@ -259,7 +260,7 @@ local function take_next(candidate, view)
   if view.room then view.room = view.room - 1 end
   local member = view.members[view.at]
   if view.tokens and limits.partition_rate.find_deferred(view.f, seq_in(member)) then
-    view.concluded = (view.concluded or 0) + 1
+    view.exempt_count = (view.exempt_count or 0) + 1
   elseif view.tokens then
     view.tokens = view.tokens - 1
   end
@@ -352,7 +353,7 @@ local function start(view, task, member, position, worker, batch, default_lease)
     group = view.group
   end
   if (queue.rate or partition.rate) and as_text.has_steps(task.text, task.body) then
-    view.concluded, view.c.concluded = (view.concluded or 0) + 1, (view.c.concluded or 0) + 1
+    view.exempt_count, view.c.concluded = (view.exempt_count or 0) + 1, (view.c.concluded or 0) + 1
   end
   start_task(queue, task, partition, view.ordered and ordered.ready_score(view.scores[view.given]), worker,
     batch .. format('%05d%05d', group, position), now + (queue.lease or default_lease), member)
@@ -415,7 +416,7 @@ local function write_back(candidate)
       end
       if view.forget_granted then view.forget_granted(view.members, view.at) end
       if partition.rate then
-        limits.partition_rate.count_claim(partition, view.taken - (view.concluded or 0), view.at - view.taken)
+        limits.partition_rate.count_claim(partition, view.taken - (view.exempt_count or 0), view.at - view.taken)
       end
       if partition.budget then limits.partition_budget.charge(queue, partition, view.cost) end
       if view.is_stalled and view.parking_room == 0 then

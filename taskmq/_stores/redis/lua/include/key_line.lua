@@ -567,7 +567,7 @@ local IDLE_INTERVAL = 1000000
 
 -- Return whether no task needs the room that a list with this front leaves unused.
 local function is_idle(key, list, front, clock)
-  if list.parked <= MAX_PARKED or not (front.has_max_running and front.weight) or list.terms.budget then
+  if list.parked <= MAX_PARKED or not (front.is_capped and front.weight) or list.terms.budget then
     return false
   end
   for _, turns in ipairs(key.turns) do
@@ -593,7 +593,7 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
       list.is_due, waiter.deferred_until = false, now + IDLE_INTERVAL
     elseif must_be_read or not defer(key, list, is_own) then
       local front = parked_tasks.front(list)
-      capped_fronts[list.name] = front.has_max_running
+      capped_fronts[list.name] = front.is_capped
       local is_changed = record_front(key, waiter, front)
       local clock = turns_of(key, list.queue, waiter.priority).clock -- an earlier version may have discarded them
       local is_hidden = front.spec_ahead and is_own(list.queue, list.spec) and not is_own(list.queue, front.spec_ahead)
@@ -615,8 +615,8 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
       end
     end
   end
-  for name, has_max_running in pairs(capped_fronts) do
-    if has_max_running and key.lists[name] and key.lists[name].terms.budget and key.waiters[name].grants[1] then
+  for name, is_capped in pairs(capped_fronts) do
+    if is_capped and key.lists[name] and key.lists[name].terms.budget and key.waiters[name].grants[1] then
       key.waiters[name].is_stale = true -- the granted tasks may fill the front's partition
     end
   end

@@ -565,10 +565,10 @@ function limits.serve(queue, claim_limit, maximum, describe, move)
     local member = has_aging_lanes and first_still_parked(list, aging_turns(list)) or zfirst(parked_set(list), 2)
     local entry = parked_task(queue, list, member)
     local task = first_of_lane(queue, list, entry.lane) or entry
-    local weight, can_start, has_max_running, spec_ahead = describe(load_task(id_in(task.member)))
+    local weight, can_start, is_capped, spec_ahead = describe(load_task(id_in(task.member)))
     return {
       tag = entry.tag, seq = entry.seq, entry = entry, task = task, weight = has_lanes(queue) and weight or nil,
-      can_start = can_start, has_max_running = has_max_running, spec_ahead = spec_ahead,
+      can_start = can_start, is_capped = is_capped, spec_ahead = spec_ahead,
       shares_time = queue.share == 'time'
     }
   end

@@ -320,8 +320,8 @@ local function return_parked(queue, claim_limit, maximum)
   local function describe(task)
     local partition = get_partition(queue, partition_code(task))
     local weight = time_share.weight_at_key(queue, partition, task.texts, task.priority)
-    local has_max_running = (partition.max_running or partition.rate or partition.budget) ~= nil
-    return weight, could_start(queue, partition, task), has_max_running, spec_ahead(queue, partition, task)
+    local is_capped = (partition.max_running or partition.rate or partition.budget) ~= nil
+    return weight, could_start(queue, partition, task), is_capped, spec_ahead(queue, partition, task)
   end
   local function move(task, postponed_until, is_granted)
     local partition = get_partition(queue, partition_code(task))
