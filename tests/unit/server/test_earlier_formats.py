@@ -21,7 +21,7 @@ DASHBOARD_SESSION = "0123456789abcdef.4102444800.25bee7088ba1a76260dc3190a129094
 def test_earlier_dashboard_session_identifies_its_token() -> None:
     looked_up = []
 
-    async def look_up(token_id: str, secret: str | None) -> None:
+    async def look_up(token_id: str, secret: str | None, session: str | None) -> None:
         looked_up.append((token_id, secret))
 
     tokens = Tokens(look_up, 1, 1)

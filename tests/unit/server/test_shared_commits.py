@@ -278,7 +278,7 @@ def test_concurrent_requests_share_one_token_query() -> None:
     """The query survives the cancellation of the request that started it."""
     identity, queries = Identity("t", "a", "a", "n", "e", "e", ()), []
 
-    async def look_up(token_id: str, secret: str | None) -> Identity:
+    async def look_up(token_id: str, secret: str | None, session: str | None) -> Identity:
         queries.append(token_id)
         await asyncio.sleep(0)
         return identity

@@ -68,6 +68,27 @@ def test_a_session_ends_with_its_token(server: Running) -> None:
         assert other.get("/ui").status_code == 401
 
 
+def test_sign_out_ends_one_session_on_every_server(server: Running, tmp_path: Path) -> None:
+    with (
+        running(tmp_path, node="n2") as other_server,
+        signed_in(server, server.token) as client,
+        signed_in(server, server.token) as colleague,
+    ):
+        ((name, session),) = client.cookies.items()
+
+        def status_on(node: Running) -> int:
+            cookie = f"{name.rpartition('-')[0]}-{node.url.rpartition(':')[2]}={session}"
+            return httpx2.get(f"{node.url}/ui/workers", headers={"cookie": cookie}, timeout=20).status_code
+
+        assert (status_on(server), status_on(other_server)) == (200, 200)
+        client.post("/ui/sign-out", headers=OWN)
+        assert status_on(server) == 401
+        until(lambda: status_on(other_server) == 401)
+        assert colleague.get("/ui/workers").status_code == 200
+        colleague.post("/ui/sign-out", headers=OWN)
+        assert status_on(server) == 401, "a later sign-out keeps the record of this one"
+
+
 def test_narrowed_token_sees_no_cached_queue(server: Running) -> None:
     queue_id = server.submit("one")["queue_id"]
     server.http.post("/v1/queues", json={"name": "payroll"})
