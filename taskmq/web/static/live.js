@@ -10,7 +10,10 @@ let sent = null;
 let live = false; // stays true while the store is unreachable and the page shows only an error
 
 // Update `old` to match `fresh` with minimal changes. Children with a data-key keep their elements when they move.
+// An edited setting keeps both its input and the value that its user has seen. Any other follows the store.
 function morph(old, fresh) {
+  const [seen, input] = old.hasAttribute("data-setting") ? old.querySelectorAll("input, select") : [];
+  if (input && input.value.trim() !== seen.value) return;
   for (const { name } of [...old.attributes]) {
     if (!fresh.hasAttribute(name) && !(name === "open" && old.tagName === "DETAILS")) old.removeAttribute(name);
   }
@@ -38,6 +41,7 @@ function morph(old, fresh) {
     next = next.nextSibling;
     gone.remove();
   }
+  if (input && input.value.trim() !== seen.value) input.value = seen.value;
 }
 
 function show(text) {

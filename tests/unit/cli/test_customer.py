@@ -131,7 +131,7 @@ def test_import_that_waits_for_its_steps_or_children_is_named_as_the_cause(app):
     with app.worker(queues=["default"]) as worker:
         worker.drain(30)
     statuses = {row["customer"]: row["status"] for row in rows("list", "--queue", "default")}
-    assert statuses == {"acme": "Waiting for steps", "bolt": "Suspended"}
+    assert statuses == {"acme": "Waiting for steps", "bolt": "Active, with a suspended task"}
     assert "waits for child 'push'" in app.why(second_task.id)
 
 

@@ -40,6 +40,23 @@ server = make_server("127.0.0.1", 0, get_wsgi_application(), type("Server", (Thr
 print(f"http://127.0.0.1:{server.server_port}/ops", flush=True)
 server.serve_forever()
 """
+FASTAPI_SITE = """
+import socket
+import sys
+
+import uvicorn
+from fastapi import FastAPI
+
+from taskmq import App
+from taskmq.web import Access, Dashboard
+
+api = FastAPI()
+api.mount("/ops", Dashboard(App(sys.argv[1]), access=lambda request: Access("kim", act=True)).asgi)
+listener = socket.create_server(("127.0.0.1", 0))
+print(f"http://127.0.0.1:{listener.getsockname()[1]}/ops", flush=True)
+uvicorn.Server(uvicorn.Config(api, log_level="warning", timeout_graceful_shutdown=1)).run([listener])
+"""
+SITES = {"django": DJANGO_SITE, "fastapi": FASTAPI_SITE}
 
 
 class Deployment(NamedTuple):
@@ -102,7 +119,7 @@ def _tls_proxy(folder: Path, address: str) -> Iterator[str]:
 
 @contextmanager
 def deployed(kind: str, folder: Path) -> Iterator[Deployment]:
-    """Serve the dashboard at ``/ui`` ("server"), in Django, behind a TLS proxy ("tls"), or on one of the stores."""
+    """Serve the dashboard at ``/ui`` ("server"), in one of ``SITES``, behind a TLS proxy ("tls"), or on a store."""
     if kind == "server":
         with running(folder) as server, App(server.url, credentials=Credentials(token=server.token)) as app:
             yield Deployment(app, f"{server.url}/ui", {"token": server.token})
@@ -113,8 +130,8 @@ def deployed(kind: str, folder: Path) -> Iterator[Deployment]:
     web = ["-m", "taskmq", "web", "--url", url, "--listen", "127.0.0.1:0", "--password-file", str(folder / "team")]
     with App(url) as app:
         app.store.now()  # creates the tables
-        if kind == "django":
-            with _serving(folder, "-c", DJANGO_SITE, url) as address:
+        if kind in SITES:
+            with _serving(folder, "-c", SITES[kind], url) as address:
                 yield Deployment(app, address, {})
         elif kind == "tls":
             with _serving(folder, *web, "--root-path", "/tasks") as address, _tls_proxy(folder, address) as proxy:

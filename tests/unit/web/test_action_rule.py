@@ -12,7 +12,7 @@ import pytest
 from taskmq import App, Retry
 from taskmq._jobs.workflows.runtime import ROOT
 from taskmq._stores.base import Claim
-from taskmq.outcome import Dead
+from taskmq.outcome import Ack, Dead
 from taskmq.outcome import Retry as RetryOutcome
 from taskmq.web.actions import ACTIONS, FORM_ACTIONS
 from taskmq.web.http import Response
@@ -106,6 +106,7 @@ CASES = [
     Case("selected", "/tasks", "later", "selected", typed={**SELECTED, "do": "run"}, left="1 not waiting for"),
     Case("selected", "/tasks", "later", "selected", typed={**SELECTED, "do": "cancel"}, left="1 already finished"),
     Case("bulk/retry", "/failures", FAILED, "of send in queue mail", link="retry.*Bounce", left="1 replaced"),
+    Case("bulk/retry", "/", "head !a", "that hold their orders in all queues", link="held"),
     Case("bulk/delete", "/failures", f"{FAILED} moved", "of send in queue mail", link="delete.*Bounce"),
     Case("bulk/run", "/failures", "backoff", "retrying tasks of pull in queue sync", link="bulk/run"),
     Case("bulk/cancel", ACME, "ready later behind backoff", "acme in all queues", link="cancel", left="1 running"),
@@ -210,7 +211,7 @@ def test_action_does_what_its_preview_and_notice_say(shop: tuple[App, dict[str, 
         statements = [text(notice), text(preview)] if has_preview else [text(notice)]
         assert case.scope in text(notice)
         for statement in statements if case.action.startswith(("bulk", "selected")) else ():
-            assert re.findall(r"(\d+) tasks?", statement)[0] == str(len(expected_changes))
+            assert re.findall(r"(\d+) tasks?", statement)[0] == str(len(expected_changes & ids.keys()))
             assert ("Not included" in statement, case.left in statement) == (bool(case.left), True)
             assert case.action == "selected" or case.scope in statement
 
@@ -222,3 +223,42 @@ def test_action_does_what_its_preview_and_notice_say(shop: tuple[App, dict[str, 
         for path, undo_fields in forms(notice):
             visitor.post(path, **undo_fields)
             assert state_of(app, ids) == before
+
+
+@pytest.mark.parametrize(
+    ("order", "on_dead", "statement", "sequence"),
+    [
+        ("a", "hold", "holds its order, and runs first there", ["failed", "later"]),
+        ("a", "continue", "runs after the tasks that were enqueued in its order since", ["later", "failed"]),
+        (None, "hold", "Each goes to the end of hooks, behind 1 others", ["later", "failed"]),
+    ],
+)
+def test_retry_has_the_sequence_of_its_preview(order, on_dead, statement, sequence) -> None:
+    with App("memory://") as app, opened(app) as visitor:
+        app.queue("hooks").configure(on_dead=on_dead)
+        send = app.ref("send", queue="hooks", ordered_by=order)
+        names = {send.enqueue().id: name for name in ("failed", "later")}
+        end(app, "hooks", Dead("failed", "Gone"), 1)
+        preview = visitor.get("/bulk/retry?queue=hooks")
+        assert statement in text(preview)
+        assert len(re.findall("first there|enqueued in its order since|to the end of", text(preview))) == 1
+        finish(visitor, visitor.post("/do/bulk/retry", **form_of(preview, "bulk/retry")))
+        started = []
+        for _ in names:
+            end(app, "hooks", Ack(), 1)
+            started += [names[task.id] for task in app.tasks(state="SUCCEEDED") if names[task.id] not in started]
+        assert started == sequence
+
+
+@pytest.mark.parametrize("is_selection", [True, False])
+def test_cancellation_of_a_workflow_has_the_scope_of_its_preview(is_selection: bool) -> None:
+    with App("memory://") as app, opened(app) as visitor:
+        app.store.heartbeat(worker(handlers=[ROOT]), HOUR)
+        root = app.start([app.ref("step", queue="jobs").step(number) for number in range(3)])
+        if is_selection:
+            action, preview = "selected", visitor.post("/do/selected", do="cancel", **{f"task_{root.id}": "on"})
+        else:
+            action, preview = "cancel_task", visitor.get(f"/confirm/cancel_task?task={root.id}")
+        page = visitor.follow(visitor.post(f"/do/{action}", **form_of(preview, action)))
+        assert all("with them: 3 steps or children in queue jobs" in text(each) for each in (preview, page))
+        assert len(list(app.tasks(state="CANCELLED"))) == 4

@@ -145,7 +145,7 @@ def test_concurrent_settings_change_is_detected(app: App) -> None:
         app.queue("mail").configure(max_running=60, weight=5)
         refused = visitor.post(action, **{**fields, "max_running": "50"})
         assert refused.status == 409
-        assert "max_running was 40, and is now 60. Nothing was saved" in text(refused)
+        assert "it was 40, and now is 60. Nothing was saved" in text(refused)
         done = visitor.follow(visitor.post(action, **{**fields, "rate": "5/m", "order": "aging"}))
         assert "The settings of mail are changed: " in text(done)
         wrong = visitor.post(action, **{**fields, "was_rate": "5/m", "rate": "often"})

@@ -25,7 +25,7 @@ from taskmq.web.auth_middleware import AuthMiddleware
 from taskmq.web.http import Request, Response
 from taskmq.web.signin import Key, Passwords, Proxy, add_user
 from tests.support.guarded import GuardedProcess
-from tests.unit.web.shop import OWN, Visitor, fill, make_app, text
+from tests.unit.web.shop import OWN, Visitor, fill, forms, make_app, text
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def test_the_key_opens_the_dashboard_once(dashboard: Dashboard) -> None:
     assert rules.split("; ")[1:3] == ["HttpOnly", "SameSite=Strict"]
     assert visitor.get(entry.headers["location"], cookie=cookie, **local).status == 200
     assert key.access(Request(method="GET", path="/", headers={"cookie": cookie, **local})) == Access("you", act=True)
-    forged = cookie.replace("you", "eve")
+    forged = f"{cookie}x"
     assert key.access(Request(method="GET", path="/", headers={"cookie": forged, **local})) is None
 
 
@@ -180,14 +180,28 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
 )
 def test_sign_in_leads_only_to_own_pages(dashboard: Dashboard, tmp_path: Path, back: str, location: str) -> None:
     add_user(tmp_path / "team", "kim", "correct horse", read_only=False)
-    answer = AuthMiddleware(dashboard, Passwords(tmp_path / "team")).answer
+    sign_in = Passwords(tmp_path / "team")
+    dashboard._access, answer = sign_in.access, AuthMiddleware(dashboard, sign_in).answer
     form, headers = {"user": "kim", "password": "correct horse", "back": back}, dict(OWN)
     for _ in ("first tab", "second tab"):
         response = answer(Request(method="POST", path="/sign-in", root="/tasks", form=form, headers=headers))
         assert response.headers["location"] == location
         headers["cookie"] = response.headers["set-cookie"].partition(";")[0]
     assert Visitor(answer).post("/sign-out", {"sec-fetch-site": "cross-site"}).status == 403
+    assert Visitor(answer).get("/workers", **headers).status == 200
     assert "Max-Age=0" in Visitor(answer).post("/sign-out", headers).headers["set-cookie"]
+    assert Visitor(answer).get("/workers", **headers).status == 401
+
+
+def test_sign_in_keeps_the_name_and_reports_a_lost_action(dashboard: Dashboard, tmp_path: Path) -> None:
+    add_user(tmp_path / "team", "kim", "correct horse", read_only=False)
+    sign_in = Passwords(tmp_path / "team")
+    dashboard._access, visitor = sign_in.access, Visitor(AuthMiddleware(dashboard, sign_in).answer)
+    ((_, fields),) = forms(visitor.post("/do/pause_queue", queue="mail", back="/workers"))
+    ((_, fields),) = forms(visitor.post("/sign-in", **fields | {"user": "kim", "password": "wrong"}))
+    response = visitor.post("/sign-in", **fields | {"password": "correct horse"})
+    page = visitor.get(response.headers["location"], cookie=response.headers["set-cookie"].partition(";")[0])
+    assert "Your last action was not performed" in text(page)
 
 
 def test_user_header_is_trusted_only_from_proxy(dashboard: Dashboard) -> None:

@@ -62,7 +62,7 @@ def test_a_partition_at_its_maximum_can_be_given_a_higher_one(app):
     assert_both_pages_say(app, "max_running=2")
     with opened(app) as visitor:
         overview = text(visitor.get("/"))
-        assert "Customer customer-42 is at its maximum of 2 running tasks . It holds back 3 tasks." in overview
+        assert "Customer customer-42 is at its maximum of 2 running tasks. It holds back 3 tasks." in overview
         assert "No problems found" not in overview
         assert "Longest wait –" not in overview
         form = dict(forms(visitor.get(CUSTOMER)))["/do/configure_partition"]
@@ -97,7 +97,7 @@ def test_a_spent_budget_is_named(app):
         assert "/limits?key=llm" in links(visitor.get(CUSTOMER))
         assert "Waiting, or raising the limit llm" in text(visitor.get(CUSTOMER))
         assert "Reached Its next task costs 60, and 40 of 100 are left. 1 4" in text(visitor.get("/limits?key=llm"))
-        assert "Limit llm is reached . It holds back 4 tasks." in text(visitor.get("/"))
+        assert "Limit llm is reached. It holds back 4 tasks." in text(visitor.get("/"))
 
 
 def test_a_handler_is_paused_and_resumed_on_the_handlers_page(app):
@@ -387,7 +387,7 @@ def test_customer_whose_orders_are_stopped_is_listed_found_and_released(app):
         assert "2 customers and separate orders." in listing
         assert "!gone Order of customer-43" in listing
         assert "customer-43 Its orders are stopped 12 " in listing
-        assert re.search(r"Customers who wait longest .* customer-42 .* 30 .* customer-43 .* 12 ", overview)
+        assert re.search(r"longest waits and largest backlogs .* customer-42 .* 30 .* customer-43 .* 12 ", overview)
         assert visitor.get("/search?q=customer-43").headers["location"] == own_page
         assert own_page in links(visitor.get("/partitions?q=R-43"))
         page = visitor.get(own_page)

@@ -119,7 +119,7 @@ def test_enqueue_form_shows_each_error_at_its_field_and_stores_nothing(app: App)
     with opened(app) as visitor:
         page = visitor.post("/do/enqueue", handler="send", arg_customer="many", arg_token="hunter2", priority="11")
         invalid = re.findall(r'<input id="(\w+)"[^>]*aria-invalid', page.body.decode())
-        assert (page.status, invalid) == (400, ["arg_to", "arg_customer", "priority"])
+        assert (page.status, invalid) == (400, ["arg_to", "arg_customer", "arg_token", "priority"])
         assert b'value="many"' in page.body
         assert b"hunter2" not in page.body
         assert visitor.get("/enqueue?handler=unknown").status == 404
@@ -169,7 +169,9 @@ def test_returned_workflow_is_listed_by_name_with_its_failed_steps_and_can_be_re
         (failed := nightly.enqueue()).result(timeout=30)
     waiting = app.start(send.step("later"))
     with opened(app) as visitor:
-        assert re.search(r"send …\w{14} In progress .* nightly …\w{8} .* Failed", text(visitor.get("/workflows")))
+        assert re.search(
+            r'send …\w{14} to="later" In progress .* nightly …\w{8} .* Failed', text(visitor.get("/workflows"))
+        )
         page = text(visitor.get(f"/workflows/{failed.id}"))
         assert re.search(r"2 failed steps .* no mailbox bad 1 .* no mailbox bad 2", page)
         assert visitor.post("/do/retry_workflow", task=failed.id).status == 303

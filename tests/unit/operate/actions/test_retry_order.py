@@ -12,9 +12,9 @@ from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq._stores.common.checkpoints import stored_values
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq.testing import Sandbox
-from taskmq.web.actions import SELECTION_OPERATIONS, _select
+from taskmq.web.actions import SELECTION_OPERATIONS
 from taskmq.web.bulk import BULK_ACTIONS
-from taskmq.web.selection import LATEST, Selection
+from taskmq.web.selection import LATEST, Selection, select_by_id
 from tests.stores.factories import STORES, rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
@@ -31,7 +31,7 @@ def retry_group(app):
 
 def retry_selection(app):
     operation = SELECTION_OPERATIONS["retry"]
-    batch = _select(app.store, operation, [task.id for task in app.tasks(state="failed")])
+    batch = select_by_id(app.store, operation, [task.id for task in app.tasks(state="failed")])
     return operation.run(app.store, batch).done
 
 

@@ -1,0 +1,75 @@
+"""A form saves only what its user has edited, and loses no input."""
+
+from datetime import datetime
+from typing import Annotated
+
+import pytest
+from msgspec import Meta
+
+from taskmq import App
+from tests.unit.web.shop import forms, opened, text
+
+
+@pytest.fixture
+def app():
+    with App("memory://") as app:
+        app.ref("send", queue="mail", partition="acme").enqueue()
+        yield app
+
+
+def form_of(page, action):
+    return dict(forms(page))[f"/do/{action}"]
+
+
+@pytest.mark.parametrize("first_input", ["5", "many"])
+@pytest.mark.parametrize(
+    ("url", "action"), [("/queues/mail/settings", "settings"), ("/partitions?code=acme", "configure_partition")]
+)
+def test_colleague_s_changes_survive_errors_and_conflicts(app, url, action, first_input):
+    control = app.queue("mail") if action == "settings" else app.customer("acme")
+
+    def stored():
+        settings = control.stats().config if action == "settings" else control.info()[0]
+        return settings.max_running, settings.weight
+
+    with opened(app) as visitor:
+        fields = form_of(visitor.get(url), action)
+        control.configure(max_running=9, weight=7)
+        page = visitor.post(f"/do/{action}", **fields | {"max_running": first_input})
+        if first_input == "many":
+            assert page.status == 400
+            page = visitor.post(f"/do/{action}", **form_of(page, action) | {"max_running": "5"})
+        assert (page.status, stored()) == (409, (9, 7))
+        assert "it was not set, and now is 9" in text(page)
+        assert visitor.post(f"/do/{action}", **form_of(page, action)).status == 303
+    assert stored() == (5, 7)
+
+
+def test_plan_for_all_queues_includes_those_without_the_customer_s_tasks(app):
+    app.queue("mail").configure(partition_max_running=2)
+    app.ref("send", queue="other").enqueue()
+    with opened(app) as visitor:
+        assert (
+            b'name="max_running" value="" placeholder="differs by queue"' in visitor.get("/partitions?code=acme").body
+        )
+        assert form_of(visitor.get("/partitions?code=acme&queue=mail"), "configure_partition")["max_running"] == "2"
+
+
+@pytest.mark.parametrize(
+    ("answer", "kwargs"), [({"arg_password": "hunter2"}, {"password": "hunter2"}), ({"omit_arg_password": "on"}, {})]
+)
+def test_enqueue_form_asks_for_a_lost_secret(app, answer, kwargs):
+    @app.task(name="log_in")
+    def log_in(count: Annotated[int, Meta(ge=1)], password: str = "", at: datetime | None = None): ...
+
+    with opened(app) as visitor:
+        page = visitor.post("/do/enqueue", handler="log_in", arg_count="1.5", arg_password="hunter2", arg_at="soon")
+        assert "Enter a whole number." in text(page)
+        assert "Enter a date and time." in text(page)
+        assert "Enter a whole number >= 1." in text(visitor.post("/do/enqueue", handler="log_in", arg_count="0"))
+        for _ in range(2):
+            assert (page.status, "Type this value again" in text(page), b"hunter2" in page.body) == (400, True, False)
+            fields = form_of(page, "enqueue") | {"arg_count": "1", "arg_at": ""}
+            page = visitor.post("/do/enqueue", **fields)
+        assert visitor.post("/do/enqueue", **fields | answer).status == 303
+    assert [task.kwargs for task in app.tasks(handler="log_in")] == [{"count": 1, **kwargs}]
