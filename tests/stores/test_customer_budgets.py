@@ -188,7 +188,7 @@ def test_budget_is_rejected_while_a_worker_would_ignore_it(service):
     with pytest.raises(ConfigError, match="upgrade all workers"):
         service.plan(partition_budget="2000/d")
     assert [finding.level for finding in service.app.doctor() if "budgets" in finding.text] == ["error"]
-    assert service.app.customer("acme").configure(rate="1/s") == ["default"]
+    assert service.app.customer("acme").configure(rate="1/s", budget=None) == ["default"]
 
 
 @pytest.mark.parametrize("budget", ["many", "0/d", "-5/d", "100/y", 100])

@@ -28,7 +28,7 @@ class Shop:
             return (
                 process.step("7", "bad")
                 if kind == "step"
-                else current().spawn("edit", process.message("7", "bad")).result()
+                else current().result(current().spawn("edit", process.message("7", "bad")))
             )
 
         @self.app.task(name="parent", retry=Retry(max_attempts=1))

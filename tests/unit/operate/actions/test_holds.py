@@ -57,8 +57,7 @@ def test_replacing_a_failed_job_ends_its_hold(store, call, failure):
     first = task.using(key="offer", replace=True).enqueue(*arguments)
     shop.run()
     shop.process.enqueue("7", "ship")
-    # A parent retries its failed child later.
-    assert (shop.run(), first.state()) == ([], TaskState.RETRYING if failure == "child" else TaskState.FAILED)
+    assert (shop.run(), first.state()) == ([], TaskState.FAILED)
     if call == "replace":
         shop.process.using(key="offer", replace=True).enqueue("8", "corrected")
     else:
