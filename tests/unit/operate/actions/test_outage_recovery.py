@@ -245,6 +245,28 @@ def test_run_of_a_queueing_schedule_keeps_its_attempts():
         assert sorted(task.state for task in app.tasks()) == [TaskState.QUEUED, TaskState.RETRYING]
 
 
+def test_queueing_schedule_that_makes_up_for_all_runs_skips_none():
+    app, hours, is_down = App(), [], True
+
+    @app.every("1h", name="bill", overlap="queue", misfire="all")
+    @app.task(retry=Retry(max_attempts=100, base="10m", cap="10m"))
+    def bill():
+        if is_down:
+            raise ConnectionError("the provider is down")
+        hours.append(current().tick.timestamp() / 3600)
+
+    with Sandbox(app) as sandbox:
+        sandbox.run("6h", raise_errors=False)
+        info = app.schedule("bill").info()
+        assert (len(list(app.tasks())), info.late) == (2, False)
+        assert info.block.text.startswith("postponed 4 runs because")
+        assert any("schedule bill is blocked" in finding.text for finding in app.doctor())
+        is_down = False
+        sandbox.run("2h", raise_errors=False)
+        assert app.schedule("bill").info().block is None
+    assert [hour - hours[0] for hour in hours] == [*range(8)]
+
+
 @on_each_kind
 def test_long_task_with_a_checkpoint_is_retried_beyond_its_expiry(shop):
     @shop.app.task(name="ship", expires="5m", ordered_by="7", retry=Retry(base="1h", jitter=False))
