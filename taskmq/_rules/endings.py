@@ -84,7 +84,8 @@ def effects_of(facts: EndingFacts) -> Effects:
         state, reason, error = TaskState.FAILED, OUT_OF_TIME, OUT_OF_TIME_ERROR
     if state is not TaskState.FAILED:
         is_moved = error is not None  # the task continues in another store
-        # A root never starts, although its steps do. The key of a replaceable task is taken over by the next call.
+        # The steps of a root decide about its key (``_jobs/endings/reactions.py``). The next call takes over the key
+        # of a replaceable task.
         is_key_unused = not (facts.has_started or facts.has_steps or facts.is_replaceable or is_moved)
         frees_key = facts.key_ends_with_task or is_key_unused
         return Effects(state, reason, error, False, frees_key, None if is_moved else "aborted", None)
