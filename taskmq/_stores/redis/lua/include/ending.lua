@@ -9,6 +9,7 @@
 -- deaths:<q>           ZSET of the pending endings of the kind "death", by the end of their leases. Members as above
 -- reports:<q>          exists while the hook `aborted` is declared for the queue
 -- dead:<q>             ZSET of the ids of dead letters, by the time of failure
+-- failures:<q>         ZSET of "id:time" for each member of `dead`, by a hash of its customer (failure_index.py)
 -- leases:<q>           ZSET of lease members (format.lua), by expiry time
 -- key:<len>:<q>:<key>  an idempotency key: "task id\ncontent digest\nexpiry time, or nothing"
 -- keys:<q>             ZSET of the keys that have a TTL, by expiry time
@@ -121,11 +122,31 @@ function task_key.supersede(id, successor_id)
   write('HSET', shared_prefix .. 'values:' .. id, 'task:superseded', '{"value":"' .. successor_id .. '"}')
 end
 
+-- Return whether a queue's latest failure is in `failures`, or there is none.
+function endings.is_latest_failure_indexed(name)
+  local latest = redis.call('ZRANGE', queue_key('dead', name), '-1', '-1', 'WITHSCORES')
+  return not latest[1] or redis.call('ZSCORE', queue_key('failures', name), latest[1] .. ':' .. int_text(latest[2] + 0))
+end
+
+local function add_failure(queue, task)
+  zadd(queue_set(queue, 'dead'), task.id, now)
+  if queue.indexes_failures == nil then queue.indexes_failures = endings.is_latest_failure_indexed(queue.name) end
+  if not queue.indexes_failures then return end
+  local customer, hash = task.texts.customer or '', 0 -- port of _hash_of in failure_index.py
+  for i = 1, #customer do hash = (hash * 256 + byte(customer, i)) % 4294967291 end
+  zadd(queue_set(queue, 'failures'), task.id .. ':' .. int_text(now), hash)
+end
+
+function endings.remove_failure(queue, task)
+  zrem(queue_set(queue, 'dead'), task.id)
+  zrem(queue_set(queue, 'failures'), task.id .. ':' .. int_text(task.numbers.finished_at))
+end
+
 local function delete(queue, task)
   task.deleted = true
   change(task)
   zrem(queue_set(queue, 'done'), task.id)
-  if task.state == 'F' then zrem(queue_set(queue, 'dead'), task.id) end
+  if task.state == 'F' then endings.remove_failure(queue, task) end
   task_key.free(task, true)
 end
 
@@ -301,7 +322,7 @@ local function finish(queue, task, state, outcome, reports_death)
     task_key.free(task, true)
   end
   zadd(queue_set(queue, 'done'), task.id, delete_at)
-  if state == 'F' then zadd(queue_set(queue, 'dead'), task.id, now) end
+  if state == 'F' then add_failure(queue, task) end
   change(task)
   if delete_at <= now then endings.end_retention(queue, task) end
 end

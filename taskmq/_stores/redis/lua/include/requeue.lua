@@ -9,7 +9,7 @@ local requeue = {}
 function requeue.failed(source, queue, task, new_seq, available)
   if is_step(task.id) then steps.count_replay(task.id, (task.numbers.replays or 0) + 1) end
   zrem(queue_set(source, 'done'), task.id)
-  zrem(queue_set(source, 'dead'), task.id)
+  endings.remove_failure(source, task)
   if queue ~= source then set_text(task, 'queue', queue.name) end
   if queue ~= source or new_seq ~= task.seq or task.arrived then set(task, 'keeps_partition', nil) end
   local spec = spec_of(queue, task.texts)
