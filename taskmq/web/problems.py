@@ -62,19 +62,19 @@ def list_problems(
     context: PageContext, findings: Sequence[Finding] | None, blockages: Sequence[Blockage], customers: Sequence[Row]
 ) -> tuple[str, list[Problem]]:
     """Return the heading and the list. Pauses and limits are intended, so the heading does not count them."""
-    workflows, floods = list(_of_workflows(context)), list(_of_floods(context, customers))
+    workflows, floods = list(_workflow_problems(context)), list(_flood_problems(context, customers))
     faults = [finding for finding in findings or () if not reports_pause(finding)]
     faults = [finding for finding in faults if not (workflows and reports_failed_steps(finding))]
     faults.sort(key=lambda finding: (not reports_hold(finding), finding.check != "failing"))
     # Paused handlers and limits have no queue. They are listed from newer data, with their buttons.
     pauses = [finding for finding in findings or () if reports_pause(finding)]
     problems = [
-        *(_of_finding(context, finding) for finding in faults),
+        *(_finding_problem(context, finding) for finding in faults),
         *workflows,
-        *(_of_finding(context, finding) for finding in pauses if finding.queue is not None),
-        *_of_paused_handlers(context),
+        *(_finding_problem(context, finding) for finding in pauses if finding.queue is not None),
+        *_paused_handler_problems(context),
         *floods,
-        *(_of_blockage(context, blockage) for blockage in blockages),
+        *(_blockage_problem(context, blockage) for blockage in blockages),
     ]
     if findings is None:
         return "Checking for problems", problems
@@ -87,7 +87,7 @@ def list_problems(
     return "Some tasks wait for a limit" if blockages else "No problems found", problems
 
 
-def _of_finding(context: PageContext, finding: Finding) -> Problem:
+def _finding_problem(context: PageContext, finding: Finding) -> Problem:
     check, queue = finding.check, finding.queue
     advice = FINDING_ADVICE.get(check, finding.fix) if queue else finding.fix
     problem = Problem(f"{check} {queue} {finding.fix}", finding.level.capitalize(), finding.text, advice)
@@ -106,7 +106,7 @@ def _of_finding(context: PageContext, finding: Finding) -> Problem:
     return problem
 
 
-def _of_workflows(context: PageContext) -> Iterator[Problem]:
+def _workflow_problems(context: PageContext) -> Iterator[Problem]:
     root_ids: Sequence[str] = ()
     with context.part("the failed workflows"), suppress(ConfigError):
         root_ids = context.groups.get(context.snapshot).workflows
@@ -122,7 +122,7 @@ def _of_workflows(context: PageContext) -> Iterator[Problem]:
         )
 
 
-def _of_paused_handlers(context: PageContext) -> Iterator[Problem]:
+def _paused_handler_problems(context: PageContext) -> Iterator[Problem]:
     for name in context.snapshot.paused_handlers:
         task_count = sum(queue.by_handler.get(name, 0) for queue in context.snapshot.queues)
         yield Problem(
@@ -134,7 +134,7 @@ def _of_paused_handlers(context: PageContext) -> Iterator[Problem]:
         )
 
 
-def _of_floods(context: PageContext, customers: Sequence[Row]) -> Iterator[Problem]:
+def _flood_problems(context: PageContext, customers: Sequence[Row]) -> Iterator[Problem]:
     """Name each customer that has most of a large backlog, or more than is counted."""
     for info in (row.partition for row in customers if not row.partition.ordered):
         queue = context.snapshot.by_name[info.queue]
@@ -149,7 +149,7 @@ def _of_floods(context: PageContext, customers: Sequence[Row]) -> Iterator[Probl
             )
 
 
-def _of_blockage(context: PageContext, blockage: Blockage) -> Problem:
+def _blockage_problem(context: PageContext, blockage: Blockage) -> Problem:
     tasks = f"{'at least ' if blockage.is_capped else ''}{count(blockage.tasks, 'task')}"
     return Problem(
         f"{blockage.link[1]} {min(blockage.queues)}",

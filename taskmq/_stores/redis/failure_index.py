@@ -19,7 +19,7 @@ FIND_FAILURES = script("find_failures")
 
 
 class RedisFailureIndex(RedisInspect):
-    """``held_codes``."""
+    """The listing of held orders."""
 
     def held_codes(self, queue: str, limit: int | None, customer: str | None = None) -> list[str]:
         """Return the first codes of the held partitions, or of those that this customer's tasks hold."""
@@ -37,12 +37,12 @@ class RedisFailureIndex(RedisInspect):
             if record is not None and record.strings.get(b"c") == customer
         }
         key = self._at_queue(queue).of_queue("flows", queue)
-        texts = self._commands([("HGET", key, code) for code in code_by_id.values()])
-        pairs = zip(code_by_id.items(), texts, strict=True)
-        return sorted(code for (task_id, code), text in pairs if PartitionState(text).held_by == task_id)[:limit]
+        replies = self._commands([("HGET", key, code) for code in code_by_id.values()])
+        pairs = zip(code_by_id.items(), map(PartitionState, replies), strict=True)
+        return sorted(code for (task_id, code), state in pairs if state.held_by == task_id)[:limit]
 
     def _repair_failure_index(self, queue: str) -> dict[bytes, int]:
-        """Update the index, and return the hash of each entry. The latest failure is added last."""
+        """Update the index, and return the customer's hash for each entry. The latest failure is added last."""
         key, dead_key = (self._at_queue(queue).of_queue(structure, queue) for structure in ("failures", "dead"))
         hashes = {entry: score for score, entry in self._members_after(key)}
         entries = [b"%s:%d" % (task_id, failed_at) for failed_at, task_id in self._members_after(dead_key)]

@@ -1,4 +1,4 @@
-"""The index of failed tasks by customer on Redis and Redis Cluster, also beside workers of version 2.0."""
+"""The index of failed tasks by customer on Redis and Redis Cluster, also alongside workers of version 2.0."""
 
 from contextlib import contextmanager
 
