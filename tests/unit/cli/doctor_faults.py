@@ -420,7 +420,7 @@ FAULTS = [
         "warning",
         "partitions",
         r"7 orders \(!a, !b, !c, !d, !e, …\) of queue mail are .* 7 tasks",
-        "--stopped",
+        "failed retry --all --queue mail",
     ),
     Fault(
         paused_partition,
