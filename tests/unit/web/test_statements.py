@@ -8,8 +8,9 @@ import pytest
 from taskmq import App, Limit
 from taskmq._jobs.workflows.runtime import ROOT
 from taskmq._stores.base import Claim, Settle, Settlement
-from taskmq.outcome import Dead
-from taskmq.web.snapshot import Snapshot
+from taskmq.outcome import Ack, Dead
+from taskmq.web.pages import workflows
+from taskmq.web.snapshot import Snapshot, stopped_partitions_badge
 from tests.support.servers import RedisServer
 from tests.support.waiting import until
 from tests.unit.web.shop import end, finish, forms, links, opened, text, worker
@@ -40,6 +41,38 @@ def test_cancelled_step_is_not_done(app):
     app.handle(next(root.steps()).id).cancel()
     with opened(app) as visitor:
         assert all(" 0 of 3 " in text(visitor.get(url)) for url in ("/workflows", f"/workflows/{root.id}"))
+
+
+def test_count_of_a_sampled_workflow_says_that_it_includes_cancelled_steps(app, monkeypatch):
+    monkeypatch.setattr(workflows, "MAX_PAGE_SIZE", 2)
+    root = app.start([app.ref("send").step(number) for number in range(5)])
+    end(app, "default", Ack(), 1)
+    with opened(app) as visitor:
+        page = text(visitor.get("/workflows"))
+        assert " 1 of 5 " in page
+        assert "includes any cancelled" not in page
+        app.handle([*root.steps()][-1].id).cancel()
+        assert " 2 of 5 (includes any cancelled) " in text(visitor.get("/workflows"))
+        assert " 1 of 5 Enqueued " in text(visitor.get(f"/workflows/{root.id}"))
+
+
+def test_search_says_that_it_omits_the_results_of_steps(app):
+    app.start(app.ref("send").step(app.ref("send").step("a@example.com")))
+    with opened(app) as visitor:
+        assert "nor arguments that are the results of steps" in text(visitor.get("/tasks?q=a@example.com"))
+
+
+@on_each_store
+def test_badge_counts_held_orders_up_to_its_limit(app, monkeypatch):
+    for queue in ("hooks", "mail"):
+        app.queue(queue).configure(on_dead="hold")
+        app.enqueue_many(app.ref("send", queue=queue, ordered_by=f"o{n}").message() for n in range(2))
+        end(app, queue, Dead("failed", "Gone"), 2)
+    app.ref("send", queue="hooks", partition="acme").enqueue()
+    app.customer("acme").pause()
+    assert stopped_partitions_badge(app.store, Snapshot.read(app.store)) == "4"
+    monkeypatch.setattr("taskmq.web.snapshot.BADGE", 3)
+    assert stopped_partitions_badge(app.store, Snapshot.read(app.store)) == "3+"
 
 
 def test_customer_s_page_begins_with_pauses_and_holds_in_any_queue(app):
@@ -88,6 +121,17 @@ def test_pages_say_that_a_queue_s_only_worker_is_silent(app, monkeypatch):
     monkeypatch.setattr(Snapshot, "read", lambda store: replace(snapshot, at=snapshot.at + 20_000_000))
     with opened(app) as visitor:
         assert all("of queue default has reported for" in text(visitor.get(url)) for url in urls)
+
+
+def test_task_s_explanation_does_not_count_a_silent_worker(app, monkeypatch):
+    url = f"/tasks/{app.ref('send').enqueue().id}"
+    with opened(app) as visitor:
+        assert "1 worker subscribes" in text(visitor.get(url))
+        silent_workers = [replace(info, seen_at=info.seen_at - 20_000_000) for info in app.store.workers()]
+        monkeypatch.setattr(type(app.store), "workers", lambda store: silent_workers)
+        page = text(visitor.get(url))
+    assert "no worker of its queue has reported for" in page.lower()
+    assert "worker subscribes" not in page
 
 
 def test_overview_lists_each_pause_and_customer_once(app):
