@@ -172,6 +172,17 @@ def test_one_button_restarts_the_stopped_orders_of_all_queues(app):
     assert unordered.state() == "FAILED"
 
 
+def test_trial_of_a_restart_omits_a_task_that_was_skipped_after_the_preview(app):
+    send = app.ref("send", queue="hooks")
+    handles = app.enqueue_many(send.using(ordered_by=f"order-{n}").message() for n in range(12))
+    end(app, "hooks", Dead("failed", "Unavailable"), 12)
+    with opened(app) as visitor:
+        ((action, fields),) = forms(visitor.get(next(link for link in links(visitor.get("/")) if "held" in link)))
+        assert app.partition("hooks", "!order-0").skip_head()
+        visitor.post(action, **fields | {"n": "first", "ids": f"{handles[0].id},{handles[1].id}"})
+    assert [handle.state() for handle in handles[:2]] == ["FAILED", "QUEUED"]
+
+
 def test_orders_of_customers_fill_no_further_pages(app):
     app.enqueue_many(app.ref("send", partition=f"c{n % 3}", ordered_by=f"o{n}").message() for n in range(500))
     app.ref("send", ordered_by="separate").enqueue()
