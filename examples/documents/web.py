@@ -64,7 +64,9 @@ async def add_customer(name: Annotated[str, Body(max_length=100)], zone: Annotat
 @api.post("/customers/{customer}/documents", status_code=202)
 async def add_document(customer: int, text: Annotated[str, Body(embed=True, max_length=500_000)]) -> int:
     """Create a document and its task, both or neither."""
-    provider_limit(max(paragraphs(text), key=len, default=""), SUMMARY_TOKENS)  # rejects one that can never fit
+    cost = provider_limit(max(paragraphs(text), key=len, default=""), SUMMARY_TOKENS).cost or 0
+    if cost > settings.TOKENS:
+        raise HTTPException(422, f"a paragraph of {cost} tokens is above the whole budget: split it")
     async with sessions() as session:
         if await session.get(Customer, customer) is None:
             raise HTTPException(404, "no such customer")
