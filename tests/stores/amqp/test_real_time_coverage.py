@@ -21,4 +21,4 @@ def test_clock_dependent_scenarios_have_real_time_variants() -> None:
     limited |= set(scenarios([family for family in FAMILIES if family in clock_limited]))
     covered = _tests("test_delays.py", "test_expiry.py", "test_keys.py", "test_leases.py")
     assert limited - covered == set(NOT_ASKED)
-    assert covered - limited == {"delay_can_exceed_longest_delay_queue"}
+    assert covered - limited == {"delay_can_exceed_longest_delay_queue", "task_that_expires_unstarted_frees_its_key"}
