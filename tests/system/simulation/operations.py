@@ -29,7 +29,7 @@ class Operation:
 
 OPERATIONS = {
     "enqueue": Operation("enqueue", ("IdempotencyKey", "OrderedPartition", "OrderedPartition", "Debouncing")),
-    "start-workflow": Operation("start", ("Workflow",)),
+    "start-workflow": Operation("start", ("Workflow", "Workflow")),  # a producer may die before it stores one
     # A task that is not cancelled, or has no schedule, shows that the worker would have started the other one.
     "create-schedule": Operation("schedule", ("Schedule", "Delay")),
     "cancel-task": Operation("cancel", ("Async+Cancellation",), seconds=14),
