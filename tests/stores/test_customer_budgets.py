@@ -168,6 +168,15 @@ def test_resume_ends_the_deferral_of_a_customer(service, options):
     assert service.drain() == 3
 
 
+@pytest.mark.parametrize("options", [{}, {"ordered_by": "chat"}])
+def test_run_now_ends_the_deferral_of_a_customer(service, options):
+    first, *_ = service.add("acme", 3, **options)
+    service.settle(service.claim(1), Defer(3600 * SECOND, partition=True))
+    assert service.drain() == 0
+    assert first.run_now()
+    assert service.drain() == 3
+
+
 def test_cost_is_compared_with_the_current_budget_of_its_key(service):
     task = service.app.ref("call").using(limit=Limit("tokens", budget="100/d", cost=101))
     with pytest.raises(InvalidArgument, match="cost 101 is above the whole budget of limit 'tokens', 100/d"):

@@ -89,9 +89,9 @@ def test_agent_continues_after_its_worker_is_killed(web, tmp_path):
         answers = {}
         for event in _read_events(client, research)[:-1]:
             if "turn" in event:
-                words = answers[event["turn"]] = []
+                answer_parts = answers[event["turn"]] = []
             else:
-                words.append(event["text"])
+                answer_parts.append(event["text"])
         assert list(map("".join, answers.values())) == [
             "Let me look for an anvil. ",
             "I have 3 findings and will get a quote. ",

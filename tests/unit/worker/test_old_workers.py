@@ -1,4 +1,4 @@
-"""A worker refuses to start beside a worker before 2.0."""
+"""A worker refuses to start alongside a worker before 2.0."""
 
 from __future__ import annotations
 
