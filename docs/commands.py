@@ -1,7 +1,5 @@
 """Generate the command reference from the help texts of the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

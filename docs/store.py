@@ -1,7 +1,5 @@
 """Generate the description of the storage layout from the comments of the Lua files and of the SQL tables."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -12,8 +12,6 @@ measures a project that loads 200 MB, with four children: the memory (PSS) and C
 once it has run a task, and the CPU time per task with ``worker_max_tasks_per_child = 1``. It needs Linux.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -5,8 +5,6 @@ python -m bench.comparison.others [redis] [sqlite] [postgresql] [rabbitmq] [TASK
 Each library's environment is created on first use; see ``bench/peers``.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

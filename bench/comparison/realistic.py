@@ -10,8 +10,6 @@ python -m bench.comparison.realistic [redis] [redis-same] [sqlite] [postgresql] 
     [postgresql-1ms] [postgresql-5ms] [TASKS]
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys

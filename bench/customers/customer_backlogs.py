@@ -6,8 +6,6 @@ dashboard, so that nothing is cached.
 python -m bench.customers.customer_backlogs [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

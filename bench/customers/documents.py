@@ -6,8 +6,6 @@ The provider allows 60,000 tokens in PERIOD seconds (default: 20). One customer 
 cost 10 to 5,000 tokens. All figures are taken at the provider, except for the time of a document.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

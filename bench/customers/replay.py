@@ -7,8 +7,6 @@ store chooses the tasks, for one worker that does not prefetch, so the results a
 python -m bench.customers.replay [LOG.csv] [--slots N] [--store NAME]
 """
 
-from __future__ import annotations
-
 import argparse
 import heapq
 import math

@@ -9,8 +9,6 @@ everything again, as it does after an action.
 python -m bench.customers.support_pages [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from threading import Event, Thread

@@ -7,8 +7,6 @@ A cell has the caller's round trips plus the worker's. The ratio in a row that n
 working tree's figure divided by that row's.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

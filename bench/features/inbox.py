@@ -7,8 +7,6 @@ PostgreSQL. The run fails if PostgreSQL misses a budget.
 python -m bench.features.inbox [STORE…] [ROWS]
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -5,8 +5,6 @@ The payroll's wall time needs an idle machine. Its CPU times and round trips dep
 python -m bench.features.nested_jobs [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from functools import partial

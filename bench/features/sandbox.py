@@ -5,8 +5,6 @@ It uses only public names, so ``python bench/features/sandbox.py`` also measures
 python -m bench.features.sandbox
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 import time

@@ -6,8 +6,6 @@ twice. Finished tasks are kept for ten seconds. The worker's memory is printed a
 python -m bench.features.worker_memory [STORE…] [ROUNDS]
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -10,8 +10,6 @@ servers write to the disk of the temporary directory, and Redis has ``appendonly
 A figure is marked as an overload if the workers fell behind the offered rate in at least half of its rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Search for the highest rate of a library."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 It has one thread. With a thread for each connection, the wait for the GIL would exceed the delay on a busy machine.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

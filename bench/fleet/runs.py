@@ -1,7 +1,5 @@
 """Run one fleet, and evaluate its log."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

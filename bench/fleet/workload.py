@@ -4,8 +4,6 @@ A program is called with ``fill`` or ``run``, and with the fields of ``Fleet`` (
 Each customer has orders of three steps. In the shape "groups", each customer has one endless order instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

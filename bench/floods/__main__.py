@@ -8,8 +8,6 @@ tasks. The parts "steps" and "documents" run only if they are named. They compar
 and an import's documents with their steps, with enqueueing them.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

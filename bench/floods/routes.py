@@ -3,8 +3,6 @@
 A route prepares a store without workers, and returns the function that causes the flood.
 """
 
-from __future__ import annotations
-
 import random
 import sqlite3
 import time

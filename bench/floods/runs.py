@@ -1,7 +1,5 @@
 """Run one flood alongside a small customer, and evaluate the log."""
 
-from __future__ import annotations
-
 import itertools
 import multiprocessing
 import signal

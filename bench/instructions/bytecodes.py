@@ -8,8 +8,6 @@ decorator. The counts depend on the version of Python, and not on the load.
 The command fails if a count exceeds its budget.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

@@ -7,8 +7,6 @@ The ratio in the row ``work client`` is the worker's. The other rows are the res
     python -m bench.instructions.metrics [STORE …]
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import tempfile

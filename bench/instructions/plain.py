@@ -16,8 +16,6 @@ Counts differ between Python and driver versions. In that case use ``--against``
 alternating rounds and in the same environment.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@ The program runs with the taskmq of any checkout, so it uses only features that 
     python plain_task.py URL    then: enqueue N | fill N | work | backlog
 """
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

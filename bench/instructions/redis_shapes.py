@@ -12,8 +12,6 @@ Lua's garbage collector varies the counts by about 2%, and on a busy machine the
 The command fails if a count exceeds its budget. ``--evalsha`` forbids functions, as in Redis 6.2, and has no budgets.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import sys

@@ -7,8 +7,6 @@ Background work can only add round trips, so a count is the lowest of several ca
 The command fails if a count exceeds its budget.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json

@@ -5,8 +5,6 @@ TASKMQ_BENCH_PEERS. Sidekiq comes from Debian (apt-get install ruby-sidekiq). Ev
 which makes redis-py faster. To measure newer versions, remove the folder.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -10,7 +10,6 @@ fill     like hundred, with each task's number as its argument; this fills the q
 """
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import asyncio
 import os

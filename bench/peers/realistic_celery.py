@@ -1,7 +1,6 @@
 """The realistic workload on Celery, which has neither idempotency keys nor partitions."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import workload
 from celery import Celery

@@ -1,7 +1,6 @@
 """The realistic workload on Dramatiq, which has neither idempotency keys nor partitions."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import dramatiq
 import workload

@@ -1,7 +1,6 @@
 """The realistic workload on pgqueuer, which has deduplication keys but no partitions. Run it to start the worker."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import asyncio
 import json

@@ -1,7 +1,6 @@
 """The realistic workload on taskmq."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import asyncio
 import time

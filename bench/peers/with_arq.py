@@ -1,7 +1,6 @@
 """Arq, with 100 worker slots and a short poll interval."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 from arq import create_pool
 from arq.connections import RedisSettings

@@ -1,7 +1,6 @@
 """Celery. Each caller takes a producer from its pool."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import threading
 

@@ -1,7 +1,6 @@
 """Dramatiq."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import dramatiq
 from dramatiq.brokers.redis import RedisBroker

@@ -1,7 +1,6 @@
 """Huey, on Redis or SQLite."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 from huey import RedisHuey, SqliteHuey
 from peer import FLUSHED, URL, mark, threads

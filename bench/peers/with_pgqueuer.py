@@ -4,7 +4,6 @@ As a program it is the worker: ``pgq run`` of 1.6 fails with the versions of typ
 """
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import asyncpg
 import uvloop

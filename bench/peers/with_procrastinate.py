@@ -1,7 +1,6 @@
 """procrastinate, for PostgreSQL: coroutines; a hundred are deferred in one statement, as its documentation says."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 from peer import URL, coroutines, mark
 from procrastinate import App, PsycopgConnector

@@ -1,7 +1,6 @@
 """RQ, which enqueues batches with ``enqueue_many``."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 from peer import URL, threads
 from redis import Redis

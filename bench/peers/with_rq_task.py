@@ -1,7 +1,6 @@
 """The function that RQ's worker imports."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 from peer import mark
 

@@ -1,7 +1,6 @@
 """Saq, with 100 worker slots."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 from peer import URL, coroutines, mark
 from saq import Queue

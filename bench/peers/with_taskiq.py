@@ -1,7 +1,6 @@
 """Taskiq with the list broker of taskiq-redis."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 from peer import URL, coroutines, mark
 from taskiq_redis import ListQueueBroker

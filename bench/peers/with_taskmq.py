@@ -1,7 +1,6 @@
 """The program for taskmq itself."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 from peer import URL, mark, threads
 

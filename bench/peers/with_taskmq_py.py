@@ -1,7 +1,6 @@
 """taskmq-py, an unrelated project that is also imported as ``taskmq``."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 from peer import FLUSHED, URL, mark, threads
 

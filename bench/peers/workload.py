@@ -8,7 +8,6 @@ The environment provides URL, TASKS and MARKS. Each attempt appends one line to 
 """
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import os
 import sys

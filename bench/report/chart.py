@@ -1,7 +1,5 @@
 """Draw the comparison with other libraries as an SVG bar chart."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from html import escape
 

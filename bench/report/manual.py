@@ -3,8 +3,6 @@
 python -m bench.report.manual
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

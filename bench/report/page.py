@@ -12,8 +12,6 @@ Each finished section is saved in ``build/bench`` until the page is written, so 
 started again. Remove that folder to start from the beginning.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import pickle

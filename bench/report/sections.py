@@ -1,7 +1,5 @@
 """The text of ``bench/results.md``, and the commands that fill its tables."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

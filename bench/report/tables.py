@@ -1,7 +1,5 @@
 """Read and write the tables of figures."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Also measure the share of the store's time that ten viewers use.
 python -m bench.scaling.dashboard [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 import time
 from threading import Lock, Thread
 from typing import Any

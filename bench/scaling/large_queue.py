@@ -6,8 +6,6 @@ Also compare claims from 100 queues, of which ten have work, with claims from th
 python -m bench.scaling.large_queue [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 import statistics
 
 from bench.support.common import (

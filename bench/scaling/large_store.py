@@ -7,8 +7,6 @@ queues. Finally, an operator and a worker each empty a queue.
 python -m bench.scaling.large_store [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 import re
 import statistics
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 python -m bench.scaling.limit_keys [STORE…] [KEYS]
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from tempfile import TemporaryDirectory
 

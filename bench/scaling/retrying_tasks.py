@@ -3,8 +3,6 @@
 python -m bench.scaling.retrying_tasks [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -3,8 +3,6 @@
 python -m bench.scaling.search [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from bench.support.common import Median, duration, report, seconds

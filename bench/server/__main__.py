@@ -1,7 +1,5 @@
 """Measure the named parts, or all, on each store. ``SECONDS`` is the duration of a rate measurement."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

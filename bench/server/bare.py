@@ -3,8 +3,6 @@
 python -m bench.server.bare    serves the database in TASKMQ_DATABASE_URL, and prints its address as taskmq does
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Measure the server's claims, which name handlers, among many tasks that are due later or have other handlers."""
 
-from __future__ import annotations
-
 import statistics
 
 from bench.server.served import Served

@@ -3,8 +3,6 @@
 A server accepts 128 connections. This benchmark uses 120, which is more than the rate needs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 

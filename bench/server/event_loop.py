@@ -7,8 +7,6 @@ process used between two iterations while a timer was due, so it includes thread
 CPU time of the loop's thread for the whole request. The server runs in this process, on SQLite.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gc

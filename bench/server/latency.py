@@ -1,7 +1,5 @@
 """Measure the time from submit to the handler's start on an idle worker, for single tasks and for a stream."""
 
-from __future__ import annotations
-
 import statistics
 import threading
 import time

@@ -1,7 +1,5 @@
 """Measure the server's memory for an idle worker's connection."""
 
-from __future__ import annotations
-
 import asyncio
 
 from bench.server.served import Served

@@ -1,7 +1,5 @@
 """Run a server in a separate process, on a new database."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

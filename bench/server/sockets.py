@@ -1,7 +1,5 @@
 """Simulated workers that claim, start and finish tasks as fast as the server responds."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

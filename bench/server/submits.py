@@ -1,7 +1,5 @@
 """Submits over HTTP: single ones relative to a bare web app, and batches relative to the library."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Measure one remote worker process with 100 slots and a handler that does nothing."""
 
-from __future__ import annotations
-
 import threading
 import time
 

@@ -3,8 +3,6 @@
 The handlers do nothing, except that each task whose number is a multiple of EVERY prints its number and start time.
 """
 
-from __future__ import annotations
-
 import os
 import time
 

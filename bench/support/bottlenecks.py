@@ -1,7 +1,5 @@
 """Reject a rate that the benchmark has limited, and not the library."""
 
-from __future__ import annotations
-
 MAX_SLOT_SHARE = 0.5
 """The share of the slots that the handlers' sleeps may fill. A task also occupies its slot before and after these."""
 MAX_PROXY_SHARE = 0.8

@@ -4,8 +4,6 @@ The count excludes the program's startup and the kernel's work, and hardly depen
 fork, because valgrind cannot be controlled in a child process.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

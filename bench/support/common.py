@@ -1,7 +1,5 @@
 """Shared helpers of the benchmarks: tasks, store operations, alternating rounds and output."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Measure the CPU time of processes. This needs Linux."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

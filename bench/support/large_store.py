@@ -4,8 +4,6 @@ Half of the finished tasks have failed. A third of the waiting tasks are due but
 partitions, some of which are blocked. Only one task has the rare handler.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from bench.support.common import claim, fill, message

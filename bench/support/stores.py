@@ -5,8 +5,6 @@ no persistence. SQLite's files are created in TASKMQ_BENCH_DIR, or else in the t
 ``make_durable`` gives the servers a real disk instead.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Run ``taskmq worker`` processes on a store, and read the start times that the tasks of ``app.py`` print."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Measure every figure on each store. ``TASKS`` is the number of delayed tasks; the other figures have fixed sizes."""
 
-from __future__ import annotations
-
 import sys
 
 from bench.server.served import served

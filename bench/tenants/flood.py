@@ -5,8 +5,6 @@ The process has a low priority, because in production the clients run on other m
 python -m bench.tenants.flood URL TOKEN    until its input ends; then it prints how many tasks it has done a second
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Measure claims among many tasks that are due later."""
 
-from __future__ import annotations
-
 from bench.server.claims import FEW, ROUNDS, claims
 from bench.server.served import Served
 from bench.support.common import BODY, alternate, duration, fill, report

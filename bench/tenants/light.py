@@ -5,8 +5,6 @@ baseline therefore sends the same flood to another server with a separate databa
 of sharing a server.
 """
 
-from __future__ import annotations
-
 import statistics
 
 from bench.server.latency import waits

@@ -1,7 +1,5 @@
 """Measure many applications that each have an occasional task, relative to a few applications."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

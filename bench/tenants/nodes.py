@@ -1,7 +1,5 @@
 """Measure two servers on one database: unevenly spread workers, lock waits and total throughput."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import ExitStack, closing

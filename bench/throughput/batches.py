@@ -6,8 +6,6 @@ of the tasks and the last.
 python -m bench.throughput.batches [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

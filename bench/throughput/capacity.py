@@ -5,8 +5,6 @@ That part is the busiest of the three masters of a Redis Cluster, or the lock of
 python -m bench.throughput.capacity [redis] [postgresql] [TASKS]
 """
 
-from __future__ import annotations
-
 import sys
 import time
 import uuid

@@ -5,8 +5,6 @@ All processes share this machine's cores, so the cluster cannot be faster here.
 python -m bench.throughput.cluster [TASKS]
 """
 
-from __future__ import annotations
-
 import sys
 import zlib
 from contextlib import ExitStack

@@ -5,8 +5,6 @@
 python -m bench.throughput.costs [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Callable

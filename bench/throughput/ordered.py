@@ -6,8 +6,6 @@ outcomes share a store call. ``batches.py`` measures one partition, whose tasks 
 python -m bench.throughput.ordered [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 from bench.support.common import alternate, report
 from bench.support.stores import NAMES, each_store
 from bench.support.worker_processes import work

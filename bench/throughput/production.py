@@ -5,8 +5,6 @@ python -m bench.throughput.production [customers] [producers] [commits] [backup]
 TASKS is the number of tasks that run during the backup. The other measurements scale with it.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import statistics
 import sys

@@ -3,8 +3,6 @@
 python -m bench.throughput.queue_lock [BACKLOG]
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

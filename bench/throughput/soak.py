@@ -6,8 +6,6 @@ has its default settings, including PostgreSQL's autovacuum.
 python -m bench.throughput.soak [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 

@@ -8,8 +8,6 @@ takes 50 ms and the others 0.1 ms, or while four threads run tasks of 100 ms.
 python -m bench.throughput.start [STORE…] [TASKS]
 """
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

@@ -1,7 +1,5 @@
 """The agent: it asks a model, calls tools in parallel, awaits a child and a person, and refunds if shipping fails."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

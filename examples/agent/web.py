@@ -1,7 +1,5 @@
 """The agent's page and routes. A real service would also check that a purchase belongs to the user."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

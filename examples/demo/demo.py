@@ -5,8 +5,6 @@
 The exit code is 1 if a promise was broken.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

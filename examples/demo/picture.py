@@ -1,7 +1,5 @@
 """Draw runs as one SVG picture, with a row for each worker slot and for each small customer's wait."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from html import escape
 

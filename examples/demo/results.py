@@ -1,7 +1,5 @@
 """Read the attempts of a run, check its promises, and compare the waits of two runs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise

@@ -5,8 +5,6 @@
 Exit code 0: every event was handled, every case in the order of the file. 1: not so, and the faults are printed.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

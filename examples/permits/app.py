@@ -6,8 +6,6 @@
 ``TASKMQ_URL`` says where the tasks are, ``PERMITS_RUN`` keeps one run apart from another in the same store.
 """
 
-from __future__ import annotations
-
 import csv
 import os
 import sys

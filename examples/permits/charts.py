@@ -1,7 +1,5 @@
 """The report's charts, as SVG text. They know numbers and words, and nothing of queues."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

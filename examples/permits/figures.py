@@ -1,7 +1,5 @@
 """The figures of a run: plain data for the JSON, the charts and the summary."""
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence

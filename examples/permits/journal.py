@@ -5,8 +5,6 @@ the other, each of them whole, and keeps them when the writer is killed the very
 is the order of what happened, no clock is compared with another one, and no process can unsay what it has done.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

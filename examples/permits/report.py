@@ -1,7 +1,5 @@
 """The report of a run: ``report.json`` for programs, ``report.html`` for people. The page needs nothing but itself."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -4,8 +4,6 @@ One of the workers is killed with SIGKILL, at moments spread over the run and on
 is started anew at once. What it held comes back when its lease is over.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -5,8 +5,6 @@ twice – its worker was killed before the store knew – so "exactly once" is a
 once, by a delivery whose handler is in the journal, and nothing of it started after that.
 """
 
-from __future__ import annotations
-
 import csv
 import hashlib
 from collections import defaultdict

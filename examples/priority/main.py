@@ -3,8 +3,6 @@
 Needs a taskmq server and credentials with worker access: TASKMQ_URL, TASKMQ_CREDENTIALS_FILE. Prints two lines.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -6,8 +6,6 @@
 ``TASKMQ_URL`` tells where the tasks are.
 """
 
-from __future__ import annotations
-
 import csv
 from pathlib import Path
 

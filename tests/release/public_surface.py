@@ -5,8 +5,6 @@
 Descriptions and help texts are left out, so that rewording them is not a change of the surface.
 """
 
-from __future__ import annotations
-
 import ast
 import enum
 import inspect

@@ -3,8 +3,6 @@
 Hypothesis enables only some of the rules of ``StoreMachine`` in each program, so most of its programs have no task.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Generate random workflows, and model which of their steps may run by recomputing it after every change."""
 
-from __future__ import annotations
-
 import random
 
 from taskmq._rules.workflow import Edge, When, fulfils

@@ -1,7 +1,5 @@
 """Queue settings as a later version could extend them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from taskmq._model.queue import QueueConfig

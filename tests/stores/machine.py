@@ -5,8 +5,6 @@ clock, and compares the results. After each step, every task, queue and partitio
 therefore implement the rules in SQL or Lua, as long as its behaviour is the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

@@ -12,8 +12,6 @@ Times are in milliseconds, ids are symbolic and in the order of enqueueing, and 
 ["pause", queue, on], ["advance", ms]                         pause or resume a queue, or advance the clock
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from dataclasses import dataclass, field

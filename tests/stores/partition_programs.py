@@ -4,8 +4,6 @@ The programs in tests/stores/machine.py use all operations, so a queue rarely st
 which checks the stores' fast paths against the claim rule.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from taskmq._model.durations import Moment

@@ -3,8 +3,6 @@
 The programs of test_random_programs.py are too short for accounts, instalments and rates to decide many claims.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from dataclasses import replace

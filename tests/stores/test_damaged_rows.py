@@ -1,7 +1,5 @@
 """A task whose row was damaged by another program is set aside, and the other tasks continue."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A claim processes due tasks queue by queue, which is observable when queues share a limit's key."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

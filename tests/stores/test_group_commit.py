@@ -1,7 +1,5 @@
 """Group commit: an interrupt or fork in one caller must not block the others."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

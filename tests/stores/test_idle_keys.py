@@ -1,7 +1,5 @@
 """After any operations, a limit key starts all tasks that the remaining worker can run (model.md §10)."""
 
-from __future__ import annotations
-
 import uuid
 from random import Random
 

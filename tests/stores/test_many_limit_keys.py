@@ -1,7 +1,5 @@
 """A claim serves a bounded number of limit keys, by priority and then by waiting time (_rules/due_keys.py)."""
 
-from __future__ import annotations
-
 import sqlite3
 import uuid
 from contextlib import closing

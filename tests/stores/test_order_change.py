@@ -1,7 +1,5 @@
 """A queue's order changes while tasks are in it (model.md §4)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

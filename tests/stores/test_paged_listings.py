@@ -1,7 +1,5 @@
 """Every paged listing ends, and returns each row once, with pages of one row and with each filter."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial

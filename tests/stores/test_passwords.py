@@ -1,7 +1,5 @@
 """Passwords from a file or a callback, rotated on real servers."""
 
-from __future__ import annotations
-
 import os
 import time
 import uuid

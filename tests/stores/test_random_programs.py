@@ -1,7 +1,5 @@
 """Every store matches SQLite in memory on random programs of all operations."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

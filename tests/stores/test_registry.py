@@ -1,7 +1,5 @@
 """Which store a URL opens, and the error for an unsupported URL."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

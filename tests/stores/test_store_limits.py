@@ -1,7 +1,5 @@
 """Operations that could block a store are bounded: changes of a queue's order, and batches of large tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

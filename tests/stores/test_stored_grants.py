@@ -1,7 +1,5 @@
 """The grants of a limit key that f705d969 has stored with an additional flag still reserve their room."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

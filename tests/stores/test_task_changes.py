@@ -1,7 +1,5 @@
 """Retries with new arguments, external ids and aborted tasks, on every store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """URLs as hosting services and other libraries write them."""
 
-from __future__ import annotations
-
 import uuid
 from contextlib import closing
 from pathlib import Path

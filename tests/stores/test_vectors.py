@@ -1,7 +1,5 @@
 """Run the 80 test vectors of the claim rule on every store."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from pathlib import Path

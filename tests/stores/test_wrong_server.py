@@ -1,7 +1,5 @@
 """A URL that leads to another kind of server, or to another program's tasks."""
 
-from __future__ import annotations
-
 import socket
 import sqlite3
 import threading

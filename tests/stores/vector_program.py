@@ -1,7 +1,5 @@
 """Runs the programs of ``vectors.json`` (model.md §11) against a store and checks every answer."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Any

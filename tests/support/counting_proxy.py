@@ -3,8 +3,6 @@
 Requests to PostgreSQL and MySQL are counted by parsing their protocols, so the counts do not depend on timing.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A TCP relay that closes a connection in place of a response, as a restart or failover does."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable

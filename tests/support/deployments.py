@@ -1,7 +1,5 @@
 """Simulate the start of a worker that declares a schedule."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A store wrapper that injects failures and records calls."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass

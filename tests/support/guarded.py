@@ -5,8 +5,6 @@ does not help, because it follows the starting thread, and test threads exit. In
 this process can write to, and stops the server when the pipe closes without a message.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

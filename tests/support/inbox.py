@@ -1,7 +1,5 @@
 """A database with an inbox table, as the application that inserts its rows reaches it."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import uuid

@@ -1,7 +1,5 @@
 """Start a worker through the programs that deployments put before it, and stop it as a process manager does."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """A queue whose tasks are parked at many limit keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from taskmq import Limit

@@ -3,8 +3,6 @@
 The first server on PATH is used, or else Debian's MariaDB.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The check for mysqlclient, which ``make test`` compiles."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 from tests.support.servers import skip_or_fail

@@ -1,7 +1,5 @@
 """A real pgbouncer in transaction mode, for tests: between a store and a PostgreSQL server of this process."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Inspect processes that a test did not start directly."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -4,8 +4,6 @@ It listens only on loopback and has its own ports, Erlang name server, cookie an
 start, so most tests that need it run in one process (see ``GROUP``).
 """
 
-from __future__ import annotations
-
 import atexit
 import base64
 import hashlib

@@ -1,7 +1,5 @@
 """Count the tasks of each partition of a SQL store again, and compare them with the counters in its row."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from taskmq._stores.sql.constants import DUE, PARKED, RUNNING

@@ -3,8 +3,6 @@
 python -m tests.support.redis_cluster up|down    three masters on ports 7380 to 7382 that stay, to try things by hand
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

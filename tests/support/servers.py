@@ -4,8 +4,6 @@ The first program on PATH is used. ``make servers`` puts other versions and Valk
 absent program: the test is skipped locally and fails with ``CI=true``.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Events that tests can wait for instead of sleeping."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 This simulates a host that loses power or freezes, or a firewall that forgets an idle connection.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable

@@ -5,8 +5,6 @@
 ``make test-all`` sets TASKMQ_TEST_ALL and runs everything.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

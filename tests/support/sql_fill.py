@@ -1,7 +1,5 @@
 """Insert hundreds of thousands of tasks with single statements, because enqueueing them would take minutes."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing

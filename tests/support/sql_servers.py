@@ -7,8 +7,6 @@ Each test gets a schema. A server has a few reusable schemas, and the least rece
 next.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import pwd

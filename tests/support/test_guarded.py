@@ -1,7 +1,5 @@
 """Servers of tests do not outlive the tests."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

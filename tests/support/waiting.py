@@ -1,7 +1,5 @@
 """Poll for conditions that have no event."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

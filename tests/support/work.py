@@ -3,8 +3,6 @@
 With ``TEST_WORK_LOG=FILE``, each check also appends its count to that file.
 """
 
-from __future__ import annotations
-
 import os
 
 

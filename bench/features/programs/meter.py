@@ -3,8 +3,6 @@
 TASKMQ_URL leads through the caller's proxy, and in the processes that a program starts, through the worker's.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Pages, listings and schedules, among 30 tasks and among SIZE tasks in 20 queues. No page is cached."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial

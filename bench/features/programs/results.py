@@ -1,7 +1,5 @@
 """The median time from a handler's return to that of ``result()`` or ``aresult()``, for up to SIZE waiters."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import statistics

@@ -1,7 +1,5 @@
 """The app of a web shop, with a handler for each feature."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import time

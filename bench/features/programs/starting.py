@@ -1,7 +1,5 @@
 """The start of a script or a command, with compiled modules. A figure is the lowest of SIZE runs."""
 
-from __future__ import annotations
-
 import resource
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """One task with each feature. SIZE tasks are enqueued singly into a paused queue, which a worker then empties."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """One task through Django's interface. SIZE tasks arrive singly. The worker of django-tasks-db polls every 20 ms."""
 
-from __future__ import annotations
-
 import os
 from importlib import import_module
 

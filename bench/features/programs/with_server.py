@@ -1,7 +1,5 @@
 """One task of an app that uses the store directly, and of one that uses the server. SIZE tasks arrive singly."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

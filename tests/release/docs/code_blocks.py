@@ -1,7 +1,5 @@
 """Read the code blocks of a page."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The table of bad-deployment.md recovers the tasks in every state."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The page that ``make bench`` writes. Nothing is measured here."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The examples of the pages on Celery do what the pages say."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

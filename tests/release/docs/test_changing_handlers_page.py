@@ -1,7 +1,5 @@
 """Check "Changing handlers" in deploy.md by running two versions of an app side by side and killing their processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Statements in the guides that their examples do not show."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Each remedy in the tables of docs/guides/customers.md and its reference shortens the wait of a small customer."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from contextlib import closing

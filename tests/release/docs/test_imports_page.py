@@ -1,7 +1,5 @@
 """The service of docs/guides/imports.md keeps the promises that its session does not show."""
 
-from __future__ import annotations
-
 import pytest
 
 

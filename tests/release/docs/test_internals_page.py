@@ -1,7 +1,5 @@
 """The claim that docs/development/internals.md follows changes the rows as the page shows."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The recipes of docs/guides/order.md keep their promises after a failure."""
 
-from __future__ import annotations
-
 from taskmq import RetryLater, current
 
 

@@ -1,7 +1,5 @@
 """Check the examples and claims in the README."""
 
-from __future__ import annotations
-
 import math
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """``python -m bench.customers.replay`` reads a user's log, and replays it exactly."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

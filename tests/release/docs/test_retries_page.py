@@ -1,7 +1,5 @@
 """The handlers and policies of docs/guides/retries.md behave as the page says."""
 
-from __future__ import annotations
-
 import re
 from urllib.error import HTTPError
 

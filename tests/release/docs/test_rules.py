@@ -1,7 +1,5 @@
 """The rules that keep the manual free of fine print. docs/development/writing.md lists them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each page that shows a terminal works as a reader follows it, and prints what it shows."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from pathlib import Path

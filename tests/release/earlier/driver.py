@@ -1,7 +1,5 @@
 """Call the store of a release in another process."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Change the version while a long task is suspended: an upgrade with encrypted values, and the manual's rollback."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The pytest plugin for a release's tests. It marks those in ``expected_failures.txt``."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """An application that works on the first release. ``upgrade.py`` runs it with several releases together."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

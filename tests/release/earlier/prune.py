@@ -4,8 +4,6 @@ A statement is removed if it uses a private name, directly or through a helper, 
 Checks of a message's wording are removed too, because wording can change.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

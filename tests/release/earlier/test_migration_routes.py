@@ -1,7 +1,5 @@
 """Every documented way to upgrade a database works while a worker and a producer of the release run."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """An upgrade from the last release. ``python -m tests.release.earlier older`` opens the data of the earlier ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

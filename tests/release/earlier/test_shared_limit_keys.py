@@ -1,7 +1,5 @@
 """While a release and this checkout share a key with parked tasks, its limit holds and either can finish the work."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 from pathlib import Path

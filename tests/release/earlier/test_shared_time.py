@@ -1,7 +1,5 @@
 """The last release loses and reorders nothing in a queue with ``share`` and with the rates of partitions."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from contextlib import ExitStack
 from pathlib import Path

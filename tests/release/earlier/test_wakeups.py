@@ -1,7 +1,5 @@
 """On Redis, the last release and this checkout wake each other's workers, which poll only every ten minutes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

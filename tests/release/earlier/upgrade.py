@@ -1,7 +1,5 @@
 """An upgrade in the documented order, with workers and producers of a release and of this checkout."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

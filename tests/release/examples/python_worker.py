@@ -1,7 +1,5 @@
 """The handlers of examples/node-worker in Python, for the same checks. Arguments: queues."""
 
-from __future__ import annotations
-
 import sys
 import time
 

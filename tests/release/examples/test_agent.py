@@ -1,7 +1,5 @@
 """The agent of examples/agent, with a provider that answers 429, and a worker that is killed."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

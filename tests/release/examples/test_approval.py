@@ -1,7 +1,5 @@
 """The order of examples/approval.py."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

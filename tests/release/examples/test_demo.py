@@ -1,7 +1,5 @@
 """The demo completes, verifies its own runs, and draws a picture that matches its output."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

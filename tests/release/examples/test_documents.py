@@ -1,7 +1,5 @@
 """The service of examples/documents, with its migrations, its stand-in provider and a worker."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """The web framework examples, with their test clients and with workers in subprocesses."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable, Iterator

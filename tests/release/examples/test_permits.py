@@ -1,7 +1,5 @@
 """The permits example runs on its sample, and its verifier detects wrong results."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

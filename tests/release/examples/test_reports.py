@@ -1,7 +1,5 @@
 """The nightly import of examples/reports."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The package's import graph."""
 
-from __future__ import annotations
-
 import re
 from graphlib import TopologicalSorter
 from pathlib import Path

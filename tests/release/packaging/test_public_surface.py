@@ -1,7 +1,5 @@
 """The public surface changes only on purpose."""
 
-from __future__ import annotations
-
 from tests.release.public_surface import SNAPSHOT, describe, documented_objects
 
 

@@ -1,7 +1,5 @@
 """Batch handlers and debouncing, as type checkers see them. Each ``type: ignore`` marks a mistake that they report."""
 
-from __future__ import annotations
-
 from typing import assert_type
 
 from taskmq import App, Debounce, Handle

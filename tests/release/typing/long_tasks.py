@@ -1,7 +1,5 @@
 """Checkpoints keep their types. A ``type: ignore`` marks a use that must be an error."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, assert_type
 

@@ -1,7 +1,5 @@
 """The types of resources."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from typing import assert_type
 

@@ -1,7 +1,5 @@
 """How users' tests are written, for the type checkers: this file is checked, never run."""
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 from unittest.mock import ANY
 

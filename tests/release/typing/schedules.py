@@ -1,7 +1,5 @@
 """Schedules for type checkers: as the manual has them, and wrong uses that both must refuse; never run."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import assert_type
 

@@ -3,8 +3,6 @@
 Each ``type: ignore`` is an assertion: mypy reports the ones that are not needed.
 """
 
-from __future__ import annotations
-
 from typing import assert_type
 
 from taskmq import (

@@ -4,8 +4,6 @@ It has the examples of the manual. Each ``type: ignore`` is a wrong wiring that 
 that are not needed.
 """
 
-from __future__ import annotations
-
 from typing import assert_type
 
 from taskmq import App, Handle, ended, failed

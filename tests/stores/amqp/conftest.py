@@ -1,7 +1,5 @@
 """Fixtures for a broker and for the conformance kit in real time."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The conformance kit for RabbitMQ, which waits in real time because the broker's clock cannot be faked."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Acknowledged messages stay removed, although a broker channel delays commands once 32 of them are pending."""
 
-from __future__ import annotations
-
 import random
 import threading
 import uuid

@@ -1,7 +1,5 @@
 """A worker of many queues and priorities stays within a broker's limits on channels and consumers."""
 
-from __future__ import annotations
-
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 

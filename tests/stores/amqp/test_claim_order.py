@@ -1,7 +1,5 @@
 """Ordered partitions and tasks without a partition compete by priority, and take turns at equal priority."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -1,7 +1,5 @@
 """A process whose clock is behind adds no delay when it enqueues a task again, and a retry keeps its delay."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Consumers are stopped by closing their channels. A broker can strand the tasks of a cancelled consumer."""
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid

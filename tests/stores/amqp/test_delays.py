@@ -1,7 +1,5 @@
 """Delays and retries in real time."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

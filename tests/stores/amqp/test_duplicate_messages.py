@@ -1,7 +1,5 @@
 """A duplicate message does not end its task, and an interrupted failure or replay loses nothing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Unsupported features and broker failures raise prompt errors that name the remedy."""
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid

@@ -1,7 +1,5 @@
 """``expires`` and ``deadline`` by the workers' clocks."""
 
-from __future__ import annotations
-
 from taskmq.outcome import Defer, Retry, Yield
 from tests.stores.amqp.real_time import RealTime
 from tests.stores.scenarios.kit import names

@@ -1,7 +1,5 @@
 """Deliveries reach their consumer however the network splits the frames, including over TLS."""
 
-from __future__ import annotations
-
 import uuid
 from contextlib import closing
 from functools import partial

@@ -1,7 +1,5 @@
 """Idempotency keys in real time, with a state database."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import TaskState

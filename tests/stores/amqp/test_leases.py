@@ -1,7 +1,5 @@
 """Redelivery of tasks whose worker is gone, and its limit."""
 
-from __future__ import annotations
-
 from taskmq._stores.base import Extend, Find, Renewal
 from taskmq.outcome import Ack
 from taskmq.state import TaskState

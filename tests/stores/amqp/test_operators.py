@@ -1,7 +1,5 @@
 """Operator actions on RabbitMQ lose no dead letter, and unsupported queries raise clear errors."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterator

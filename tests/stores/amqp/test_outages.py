@@ -1,7 +1,5 @@
 """A killed broker combined with a killed worker. ``make torture`` has the full set of faults."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """RabbitMQ policies either do no harm, or are named before they do."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A worker that prefetches a backlog still claims all other tasks in their turn."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from random import Random

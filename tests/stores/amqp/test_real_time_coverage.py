@@ -1,7 +1,5 @@
 """Every fake-clock scenario has a real-time test here or a reason in ``omitted_scenarios.py``."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

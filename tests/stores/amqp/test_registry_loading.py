@@ -1,7 +1,5 @@
 """A worker's connection retries a failed read of the queue registry."""
 
-from __future__ import annotations
-
 import uuid
 from contextlib import closing
 from queue import Queue

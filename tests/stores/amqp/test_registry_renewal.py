@@ -1,7 +1,5 @@
 """Reading the queue registry resets the delivery count of its message without depending on a single mechanism."""
 
-from __future__ import annotations
-
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

@@ -1,7 +1,5 @@
 """With a state database, results, keys and schedules on RabbitMQ survive interruptions at any point."""
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import threading

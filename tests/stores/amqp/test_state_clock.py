@@ -1,7 +1,5 @@
 """With a state database on a server, that server's clock decides, whatever the clock of a process shows."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A request to a state database on PostgreSQL times out, and a lost response leaves no lock behind."""
 
-from __future__ import annotations
-
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

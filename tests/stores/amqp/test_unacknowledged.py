@@ -1,7 +1,5 @@
 """A worker keeps its unacknowledged tasks when other workers join and when a call fails."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from functools import partial

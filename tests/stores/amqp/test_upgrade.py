@@ -1,7 +1,5 @@
 """Namespaces in layout 1 do not open, and keep their tasks through ``taskmq migrate up``."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Workers on RabbitMQ: routing by handler, order, and tasks left to other workers."""
 
-from __future__ import annotations
-
 import threading
 import uuid
 from collections import Counter, defaultdict

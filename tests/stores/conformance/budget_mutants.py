@@ -1,7 +1,5 @@
 """Mutants of budgets, pauses of limit keys, and changes to live partitions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

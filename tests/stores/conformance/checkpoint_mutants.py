@@ -1,7 +1,5 @@
 """Mutants of checkpoints, suspensions and messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

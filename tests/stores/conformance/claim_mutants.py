@@ -1,7 +1,5 @@
 """Mutants of the claim rule: order, delays, fairness, eligibility, partitions and runs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Mutants of debouncing, of keys that a claim releases, and of the claims for batch handlers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Mutants of pending endings."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq._stores.common import aborted

@@ -1,7 +1,5 @@
 """Mutants of visibility: capability-filtered claims and inspection."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

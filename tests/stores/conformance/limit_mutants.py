@@ -1,7 +1,5 @@
 """Mutants of key and partition limits: slots, parking, missed slots and max_running."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

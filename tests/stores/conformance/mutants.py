@@ -5,8 +5,6 @@ detect it. The mutants are in the ``*_mutants.py`` modules. A mutant that only c
 test fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

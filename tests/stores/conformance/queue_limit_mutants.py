@@ -1,7 +1,5 @@
 """Mutants of a queue's max_queued and rate, including checks that read their state too early."""
 
-from __future__ import annotations
-
 import threading
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Choose the scenarios that ``make test`` runs on a slow store, or on a variant of a store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

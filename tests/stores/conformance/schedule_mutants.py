@@ -1,7 +1,5 @@
 """Mutants of schedules: storage, tick selection and the resulting tasks."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from itertools import islice, takewhile

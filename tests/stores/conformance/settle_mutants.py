@@ -1,7 +1,5 @@
 """Mutants of task outcomes: settling, leases, records and keys."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

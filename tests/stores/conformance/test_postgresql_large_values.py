@@ -1,7 +1,5 @@
 """Run the conformance suite on PostgreSQL with nearly every parameter and every claimed body treated as large."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq._stores.sql.postgresql import fast_statements, large_values, pipeline, statements

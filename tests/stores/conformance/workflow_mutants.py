@@ -1,7 +1,5 @@
 """Mutants of workflows: step readiness, results, starting and finishing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

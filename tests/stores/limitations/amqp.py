@@ -6,8 +6,6 @@ Each table maps a reason to the names that it covers, separated by whitespace. T
 this module into the limitations of the two stores, which the conformance suite omits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from taskmq._stores.amqp.unsupported import STATE, SUPPORTING_STORES

@@ -1,7 +1,5 @@
 """The conformance scenarios, or families of scenarios, that a server does not support, with the reasons."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 _IDS = "a server breaks ties between queues by id, so the older queue goes first regardless of its name"

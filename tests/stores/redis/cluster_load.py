@@ -1,7 +1,5 @@
 """Producers and claimers that record their results while the servers change."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -3,8 +3,6 @@
 python -m tests.stores.redis.failover [KILLS] [MIN_REPLICAS]
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -1,7 +1,5 @@
 """Helpers for Redis and Valkey tests: dedicated servers, an admin connection and a few operations."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

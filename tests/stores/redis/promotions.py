@@ -3,8 +3,6 @@
 python -m tests.stores.redis.promotions [TIMES]
 """
 
-from __future__ import annotations
-
 import socket
 import statistics
 import sys

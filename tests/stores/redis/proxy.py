@@ -1,7 +1,5 @@
 """A proxy with a fixed address in front of Redis servers, which can drop traffic."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A Redis or Valkey server with replicas, watched by sentinels, which let one of them take over."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import tempfile

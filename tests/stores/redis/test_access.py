@@ -1,7 +1,5 @@
 """Access to Redis: URLs, passwords, permissions, TLS and unsupported servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path

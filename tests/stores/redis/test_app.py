@@ -1,7 +1,5 @@
 """An app and its worker on Redis and Valkey, with and without Lua on the server."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

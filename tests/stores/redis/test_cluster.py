@@ -1,7 +1,5 @@
 """Cluster-specific behaviour on a real cluster of three masters, with and without Lua."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Four claimers work through twelve queues, each with an ordered partition. The te
 acknowledged is lost, nothing starts twice without a reason, every partition starts in order, nothing hangs.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing

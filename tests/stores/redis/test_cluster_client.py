@@ -1,7 +1,5 @@
 """The commands sent to cluster nodes, and how replies are matched to them."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from redis.exceptions import TryAgainError

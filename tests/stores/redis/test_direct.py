@@ -1,7 +1,5 @@
 """Direct socket connections to Redis that bypass the driver."""
 
-from __future__ import annotations
-
 import gc
 import secrets
 import sys

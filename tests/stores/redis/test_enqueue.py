@@ -1,7 +1,5 @@
 """Grouping of concurrent enqueues on Redis."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from typing import Any

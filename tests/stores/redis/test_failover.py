@@ -1,7 +1,5 @@
 """Failovers behind a fixed address, and connections that stop responding."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing

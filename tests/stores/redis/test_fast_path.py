@@ -1,7 +1,5 @@
 """The usual calls take the fast path (lua/include/fast_path.lua), which needs few commands."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Keys and settings of the Redis store."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

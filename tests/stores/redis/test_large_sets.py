@@ -1,7 +1,5 @@
 """Large sorted sets are read in pieces."""
 
-from __future__ import annotations
-
 from taskmq import App
 from taskmq._stores.base import Claim
 from tests.support.servers import RedisServer

@@ -1,7 +1,5 @@
 """Listings of many tasks use range reads. The tests count commands and bytes instead of measuring time."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -4,8 +4,6 @@ Consumer, reject and lock correspond to worker, retry and lease. By design, a re
 of getting a higher priority and a tie-breaker.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

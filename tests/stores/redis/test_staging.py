@@ -1,7 +1,5 @@
 """Large batches are staged and then committed atomically."""
 
-from __future__ import annotations
-
 import secrets
 from contextlib import closing
 

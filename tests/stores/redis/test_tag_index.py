@@ -1,7 +1,5 @@
 """The tag index on Redis and Redis Cluster: searches, removal of entries, and data of older releases."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator
 from pathlib import Path

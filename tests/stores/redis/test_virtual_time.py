@@ -1,7 +1,5 @@
 """Virtual time is rebased near its limit without changing the serving order (``lua/maintain.lua``)."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Iterator

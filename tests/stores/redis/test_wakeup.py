@@ -1,7 +1,5 @@
 """How an idle worker is notified of work on Redis. Polls are ten minutes apart, so a lost wake-up fails a test."""
 
-from __future__ import annotations
-
 import secrets
 import signal
 import subprocess

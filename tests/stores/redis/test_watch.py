@@ -1,7 +1,5 @@
 """A watcher on Redis is notified when its task finishes, and falls back to polling on failure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 

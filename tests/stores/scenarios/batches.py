@@ -1,7 +1,5 @@
 """Runs that are claimed for batch handlers (§6)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from taskmq._model.queue import Limit

@@ -1,7 +1,5 @@
 """Budgets by key: ``limit=Limit("llm", budget="100/m", cost=30)``, and the outcome that pauses a key (§8)."""
 
-from __future__ import annotations
-
 from random import Random
 
 from taskmq._model.queue import Limit

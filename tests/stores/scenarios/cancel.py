@@ -1,7 +1,5 @@
 """Cancellation: a waiting task is cancelled immediately, and a running task is asked to stop (§2)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskmq._utils.clock import SECOND

@@ -3,8 +3,6 @@
 A task is *hidden* from a claim that cannot run it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskmq._model.queue import Limit

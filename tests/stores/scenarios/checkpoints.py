@@ -1,7 +1,5 @@
 """The values of long tasks: fenced writes, messages that wake a suspended task, and their lifetime (model.md §14)."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from taskmq._model.ids import new_id

@@ -5,8 +5,6 @@ claim until it calls settle. These intervals are measured on the machine's monot
 If the store enforces a limit exactly, the number of overlapping intervals can never exceed that limit.
 """
 
-from __future__ import annotations
-
 import gc
 import threading
 import time

@@ -1,7 +1,5 @@
 """Guarantees that must hold for any interleaving of many threads on one store (§8, §10)."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 

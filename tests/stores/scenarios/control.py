@@ -1,7 +1,5 @@
 """Operator actions on partitions and queues (§6, §8; base.py)."""
 
-from __future__ import annotations
-
 from taskmq.state import TaskState
 from tests.stores.scenarios.kit import Kit
 

@@ -5,8 +5,6 @@ tasks is claimed. When all of them claim and settle repeatedly, the number of ta
 and no task is lost.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 

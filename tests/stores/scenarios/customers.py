@@ -1,7 +1,5 @@
 """Tasks that have both an order and a customer keep the order, and count toward the customer's share (§6, §10)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from taskmq._jobs.endings.purges import WAITING

@@ -1,7 +1,5 @@
 """Listing, replaying and purging dead letters (§2)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from taskmq.outcome import Dead

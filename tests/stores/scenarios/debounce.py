@@ -1,7 +1,5 @@
 """Debounced tasks, and keys that are released when their task is claimed (§7)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

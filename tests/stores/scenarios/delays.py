@@ -1,7 +1,5 @@
 """Delays: a task that is not due cannot be claimed and blocks no other task (§4, §6)."""
 
-from __future__ import annotations
-
 from taskmq._model.durations import Moment
 from taskmq.state import TaskState
 from tests.stores.scenarios.kit import SECOND, Kit, names

@@ -1,7 +1,5 @@
 """Pending endings: the write that ends a task records the work that must follow (model.md §2, §14)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

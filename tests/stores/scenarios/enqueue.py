@@ -1,7 +1,5 @@
 """Enqueueing: tasks are stored in order and delivered unchanged."""
 
-from __future__ import annotations
-
 from taskmq._model import envelope
 from taskmq._model.durations import Moment
 from taskmq._model.queue import Limit

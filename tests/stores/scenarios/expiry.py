@@ -1,7 +1,5 @@
 """``expires`` (start by) and ``deadline`` (finish by) (§2)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskmq._stores.base import Maintain

@@ -1,7 +1,5 @@
 """A separate retention for tasks that end as FAILED (model.md §2)."""
 
-from __future__ import annotations
-
 from taskmq._stores.base import Settle, Settlement
 from taskmq._stores.common.aborted import TAG
 from taskmq._stores.values.endings import PendingEnding

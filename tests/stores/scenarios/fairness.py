@@ -1,7 +1,5 @@
 """Fairness between queues (§5)."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tests.stores.scenarios.kit import Kit, names, needs

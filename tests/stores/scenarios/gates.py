@@ -1,7 +1,5 @@
 """Pausing a queue, its max_running limit, and how queue settings are applied and kept (§8)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

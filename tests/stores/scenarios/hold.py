@@ -1,7 +1,5 @@
 """``on_dead="hold"``: a dead task stops its ordered partition (§6)."""
 
-from __future__ import annotations
-
 from taskmq._rules.endings import DEADLOCK, SKIPPED
 from taskmq._stores.base import Settle, Settlement
 from taskmq.outcome import Dead

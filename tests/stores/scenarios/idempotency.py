@@ -1,7 +1,5 @@
 """Idempotent enqueueing: each key creates one task until the key is freed (§7)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Inspecting a store with get, find, stats and partitions (base.py, Inspect)."""
 
-from __future__ import annotations
-
 from taskmq._stores.base import Find
 from taskmq.state import TaskState
 from tests.stores.scenarios.kit import SECOND, Kit, names, needs

@@ -3,8 +3,6 @@
 Each key has one bucket, shared by all queues, workers and rates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskmq._model.queue import Limit, Rate

@@ -1,7 +1,5 @@
 """Partitions and queues take turns at a limit key, weighted by the costs of their tasks (§8, §10)."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from taskmq._model.queue import Limit

@@ -7,8 +7,6 @@ Operations that nearly always have to succeed (``ack``, ``retry`` and so on) ass
 use ``settle`` or ``renew``, which return the store's response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any

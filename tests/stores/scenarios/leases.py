@@ -3,8 +3,6 @@
 A lost task is *blamed* if it consumes an attempt. See poison.py for repeated lease expiry.
 """
 
-from __future__ import annotations
-
 from taskmq._stores.base import Extend, Renewal
 from taskmq.outcome import Ack, Dead, Defer, Retry, Yield
 from taskmq.state import TaskState

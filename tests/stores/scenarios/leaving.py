@@ -1,7 +1,5 @@
 """A worker returns tasks that it cannot run and excludes them from its later claims (§8)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from taskmq._model.envelope import Envelope, encode

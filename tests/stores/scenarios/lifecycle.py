@@ -1,7 +1,5 @@
 """Waiting for work, waking, closing and reopening a store, and namespace isolation (base.py)."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Operators list, pause and resume limit keys, and change live partitions (§8)."""
 
-from __future__ import annotations
-
 from taskmq._model.queue import Limit
 from taskmq._stores.base import Backlog, Maintain, Store
 from tests.stores.scenarios.kit import SECOND, Kit, names, needs, occupy

@@ -1,7 +1,5 @@
 """Waiting tasks follow the current numbers of their limit keys (§8, §10)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from taskmq._model.envelope import Envelope, encode

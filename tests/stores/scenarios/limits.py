@@ -1,7 +1,5 @@
 """Concurrency limits by key: ``limit=Limit("user:7", 2)`` (§8). See parking.py for tasks that wait for a slot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskmq._model.queue import Limit

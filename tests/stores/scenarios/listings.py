@@ -1,7 +1,5 @@
 """Index-ordered listings of tasks and partitions, and stored samples (base.py, line, partitions, keep_sample)."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq._model.queue import Limit

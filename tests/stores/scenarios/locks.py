@@ -1,7 +1,5 @@
 """Named leases, which have one owner at a time until they are released or expire (base.py)."""
 
-from __future__ import annotations
-
 from tests.stores.scenarios.kit import SECOND, Kit, needs
 
 TTL = 10 * SECOND

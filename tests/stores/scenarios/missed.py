@@ -1,7 +1,5 @@
 """A free slot of a limit key is never left idle: if the unparked task cannot use it, another task does (§8)."""
 
-from __future__ import annotations
-
 from taskmq._model.queue import Limit
 from tests.stores.scenarios.kit import Kit, occupy
 

@@ -1,7 +1,5 @@
 """Partitions whose tasks differ in priority, limit or handler (model.md §6, §8)."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from taskmq._model.queue import Limit, Partition

@@ -1,7 +1,5 @@
 """Order inside a queue: strict and aging (§3, §4)."""
 
-from __future__ import annotations
-
 from taskmq._stores.base import Claim
 from tests.stores.scenarios.kit import Kit, names
 

@@ -1,7 +1,5 @@
 """Tasks that wait for a slot of their limit key are parked, keep their position, and delay no other task (§8)."""
 
-from __future__ import annotations
-
 from taskmq._model.queue import Limit
 from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq._utils.clock import SECOND

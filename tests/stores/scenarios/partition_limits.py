@@ -1,7 +1,5 @@
 """``Partition(max_running=N)``: the concurrency limit of a parallel partition (§6)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskmq._model.queue import Limit

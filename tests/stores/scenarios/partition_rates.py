@@ -1,7 +1,5 @@
 """The rate of a parallel partition (model.md §6)."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from taskmq._model.queue import Limit, Partition, Rate

@@ -3,8 +3,6 @@
 Fairness between partitions is covered in turns.py.
 """
 
-from __future__ import annotations
-
 from taskmq.state import TaskState
 from tests.stores.scenarios.kit import Kit, names
 

@@ -1,7 +1,5 @@
 """Open, flush and close a scenario's stores, and control their fake clock. This is the base of Kit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType

@@ -3,8 +3,6 @@
 An expired lease is *blamed* if the task had started, or is assumed to have started.
 """
 
-from __future__ import annotations
-
 from taskmq.state import TaskState
 from tests.stores.scenarios.kit import Kit, names
 

@@ -1,7 +1,5 @@
 """Several processes on one store, and recovery after one is killed (§10). Requires a shared store."""
 
-from __future__ import annotations
-
 import multiprocessing
 from collections import Counter
 from multiprocessing.connection import Connection

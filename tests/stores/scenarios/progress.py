@@ -1,7 +1,5 @@
 """Progress reports from running tasks (base.py, Renewal; state.py, Progress)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskmq.state import Progress, TaskState

@@ -1,7 +1,5 @@
 """``max_queued``: the limit on waiting tasks in a queue, and how enqueues beyond it are rejected (§8)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskmq._model.message import Message

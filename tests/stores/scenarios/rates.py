@@ -1,7 +1,5 @@
 """``rate``: how many of a queue's tasks may start per period (§8). Each claim takes a token that is not returned."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskmq._model.queue import Rate

@@ -1,7 +1,5 @@
 """Replacing and cancelling tasks by their keys (§7). The protocol is private, so other stores skip these scenarios."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Results and how long they are kept (§2, settings.md)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Retries: their timing, states and attempt history (§2)."""
 
-from __future__ import annotations
-
 from taskmq.outcome import Retry
 from taskmq.state import TaskState
 from tests.stores.scenarios.kit import Kit, us

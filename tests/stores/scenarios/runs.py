@@ -1,7 +1,5 @@
 """Runs: consecutive tasks of one ordered partition that a worker claims together (§6)."""
 
-from __future__ import annotations
-
 from taskmq._stores.base import Settle, Settlement
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry
 from taskmq.state import TaskState

@@ -3,8 +3,6 @@
 The clock starts on the hour. ``_fire_due`` does the check that a worker makes when a schedule may be due.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from multiprocessing.connection import Connection
 from typing import Any

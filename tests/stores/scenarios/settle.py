@@ -1,7 +1,5 @@
 """Settling deliveries, each at most once (§2)."""
 
-from __future__ import annotations
-
 from taskmq._stores.base import Claim, Claimed, Settle, Settlement
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.state import TaskState

@@ -1,7 +1,5 @@
 """A queue's settings for its partitions: turns in an aging queue, shares of time, and the plan (model.md §6)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

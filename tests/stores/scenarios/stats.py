@@ -1,7 +1,5 @@
 """Queue statistics follow every state change of the queue's tasks (base.py, QueueStats)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

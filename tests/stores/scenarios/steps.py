@@ -3,8 +3,6 @@
 Tasks run one at a time, in claim order.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from contextlib import suppress

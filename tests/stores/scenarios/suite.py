@@ -1,7 +1,5 @@
 """Collect the conformance scenarios and turn them into tests that each run on a new store."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import uuid

@@ -1,7 +1,5 @@
 """Fair scheduling between the partitions of a queue (§6, §11)."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from taskmq._model.queue import Limit

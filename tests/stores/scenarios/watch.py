@@ -1,7 +1,5 @@
 """Waiting for a task to finish (base.py, watch), and the store's clock and diagnostics (base.py, now, checkup)."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The worker registry (base.py)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from taskmq._stores.base import Totals, WorkerInfo

@@ -1,7 +1,5 @@
 """Workflows: a step runs when its dependencies have finished, without polling."""
 
-from __future__ import annotations
-
 import multiprocessing
 import random
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Fix the form in which a PostgreSQL store sends its statements."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from taskmq._stores.sql.postgresql.variants import Mode

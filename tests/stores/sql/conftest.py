@@ -1,7 +1,5 @@
 """Servers for tests of the SQL stores beyond the conformance suite."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Make a store behave as in a busy fleet, without threads: it appends its tasks, and a leader runs its claims."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from taskmq._stores.sql.store import SqlStore

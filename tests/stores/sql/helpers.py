@@ -1,7 +1,5 @@
 """What the tests of the SQL stores share."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

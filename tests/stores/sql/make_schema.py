@@ -3,8 +3,6 @@
 Each paragraph of a file creates one table and is idempotent.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measure query plans by the rows that the server's counters report as read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from itertools import count

@@ -1,7 +1,5 @@
 """Fault injection for PostgreSQL and MariaDB servers."""
 
-from __future__ import annotations
-
 import atexit
 import shutil
 import tempfile

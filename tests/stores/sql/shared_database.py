@@ -1,7 +1,5 @@
 """A database that several stores share."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Format SQL for reading, with one clause on each line and indented subqueries. Only white space is changed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

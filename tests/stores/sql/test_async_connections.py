@@ -1,7 +1,5 @@
 """Enqueueing in the transaction of an async connection, with and without SQLAlchemy."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A list has the same entries when it is read through its bookmarks, for any writer and any late commit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from random import Random

@@ -1,7 +1,5 @@
 """Claims by capability return the worker's tasks in order, without scanning other handlers' tasks."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

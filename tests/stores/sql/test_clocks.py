@@ -1,7 +1,5 @@
 """Times come from the store's clock, unaffected by worker clocks, lock waits and daylight saving time."""
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid

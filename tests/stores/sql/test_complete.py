@@ -1,7 +1,5 @@
 """``current().complete()``: a task succeeds if and only if the handler's transaction commits."""
 
-from __future__ import annotations
-
 import contextlib
 import traceback
 import uuid

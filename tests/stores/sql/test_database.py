@@ -1,7 +1,5 @@
 """Closing a ``Database`` while other threads still use it, as happens when a server stops."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq._stores.sql.database import Database

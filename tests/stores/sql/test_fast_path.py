@@ -1,7 +1,5 @@
 """The fast path (_stores/sql/operations/fast_path.py) avoids lock waits and conflicts."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """A handler passes its customer on without reading that customer's backlog."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections import Counter

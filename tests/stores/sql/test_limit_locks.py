@@ -1,7 +1,5 @@
 """Transactions wait for each other only at common limit keys (networked/limit_locks.py)."""
 
-from __future__ import annotations
-
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor, wait

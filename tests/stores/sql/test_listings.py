@@ -1,7 +1,5 @@
 """Listings of many tasks use index ranges. The tests count rows instead of measuring time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import count

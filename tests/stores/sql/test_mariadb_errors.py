@@ -1,7 +1,5 @@
 """MariaDB-specific errors. The rest are in test_open_errors.py and test_outages.py."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import uuid

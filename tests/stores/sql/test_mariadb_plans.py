@@ -9,8 +9,6 @@ and why they are not in the code:
 * ``IN`` with the numbers of tasks in what writes: a small table is scanned, and a scan waits for others' rows
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A MariaDB URL has the same meaning for both drivers: its TLS options, its port and its timeouts."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing

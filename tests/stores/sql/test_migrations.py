@@ -1,7 +1,5 @@
 """Schema migrations on database servers, while workers use the tables."""
 
-from __future__ import annotations
-
 import sqlite3
 import uuid
 from collections.abc import Iterator

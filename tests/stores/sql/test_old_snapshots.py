@@ -1,7 +1,5 @@
 """A PostgreSQL store notices an old snapshot, keeps the cost of a task low meanwhile, and hides no task afterwards."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from contextlib import ExitStack, closing

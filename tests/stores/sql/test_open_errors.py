@@ -1,7 +1,5 @@
 """A database that cannot be opened or used gives one clear error, with a remedy and without the password."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

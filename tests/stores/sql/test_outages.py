@@ -1,7 +1,5 @@
 """Work resumes without loss or duplicates after a database is down, full or locked."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """PostgreSQL behind a real PgBouncer in transaction mode. The conformance suite also runs through it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

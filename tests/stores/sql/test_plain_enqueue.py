@@ -1,7 +1,5 @@
 """PostgreSQL enqueues plain tasks in one statement, which is built for the shape of the batch."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The pool of connections to a database server."""
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Concurrent PostgreSQL transactions: enqueueing without the queue's lock, and notifications."""
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid

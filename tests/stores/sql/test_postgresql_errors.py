@@ -1,7 +1,5 @@
 """PostgreSQL-specific errors. The rest are in test_open_errors.py and test_outages.py."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

@@ -4,8 +4,6 @@ Left to autovacuum it is a matter of luck which of these are met. Bad were those
 deleted, or not yet committed, when ANALYZE or vacuum came: then the table counts as one row, however large it grows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Any

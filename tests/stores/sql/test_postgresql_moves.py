@@ -1,7 +1,5 @@
 """A PostgreSQL database that was copied to a new server, or that has another encoding than UTF8."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

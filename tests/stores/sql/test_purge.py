@@ -1,7 +1,5 @@
 """A purge removes a queue's waiting tasks in every state, and nothing else."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

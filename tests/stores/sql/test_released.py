@@ -1,7 +1,5 @@
 """Databases from the first release (released/) can be opened, drained, migrated and served."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

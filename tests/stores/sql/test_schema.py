@@ -1,7 +1,5 @@
 """The generated SQL files are current, and the stores work without SQLAlchemy."""
 
-from __future__ import annotations
-
 import importlib
 import subprocess
 import sys

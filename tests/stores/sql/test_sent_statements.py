@@ -1,7 +1,5 @@
 """Keep ``docs/development/statements.sql`` current. Run this module with ``python -m`` to write that file."""
 
-from __future__ import annotations
-
 import math
 import re
 import time

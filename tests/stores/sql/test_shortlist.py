@@ -1,7 +1,5 @@
 """Claims from many busy queues on a database server read few of them and match the model."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing

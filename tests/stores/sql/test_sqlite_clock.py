@@ -1,7 +1,5 @@
 """SQLite handles jumps of the machine's clock as docs/reference/guarantees.md describes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The SQLite engine: opening, its errors, group commit, forks, several processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sqlite3

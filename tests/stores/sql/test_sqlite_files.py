@@ -1,7 +1,5 @@
 """A SQLite file that is deleted or replaced while it is open, or that lies on an unsuitable file system."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from contextlib import closing

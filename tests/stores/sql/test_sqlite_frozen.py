@@ -1,7 +1,5 @@
 """When a process freezes while holding the write lock, other processes get an error instead of waiting."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """How a wait on a SQLite file learns of what another connection has written."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Ticks whose SQL transaction does not commit."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

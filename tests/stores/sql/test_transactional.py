@@ -1,7 +1,5 @@
 """An enqueue in the user's own transaction: the task exists if and only if it commits."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import threading

@@ -1,7 +1,5 @@
 """The fast paths of the SQL stores decline a queue with a setting that they do not know."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import closing

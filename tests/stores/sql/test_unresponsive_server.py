@@ -1,7 +1,5 @@
 """With an unresponsive server or frozen sessions, other calls recover within the URL's timeouts."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

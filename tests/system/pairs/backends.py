@@ -1,7 +1,5 @@
 """The stores that scenarios run on, with their clocks."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager

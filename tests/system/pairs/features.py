@@ -5,8 +5,6 @@ Features act in the order of this file, so those that end an attempt or delete r
 
 # ruff: noqa: RUF012  # the settings of a feature are never changed
 
-from __future__ import annotations
-
 import json
 import logging
 import sqlite3

@@ -1,7 +1,5 @@
 """Generate the tables of docs/operation/stores.md. Run ``python -m tests.system.pairs.page`` to do so."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path

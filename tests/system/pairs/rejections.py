@@ -1,7 +1,5 @@
 """Everything that taskmq rejects at the call, with a part of the error message. Anything else must work."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import combinations
 

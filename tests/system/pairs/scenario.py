@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 from taskmq import (
     App,
@@ -28,9 +28,7 @@ from taskmq import (
 )
 from taskmq._model.message import Delivery
 from tests.system.pairs.worker import SteppedWorker, item_name
-
-if TYPE_CHECKING:  # the simulation imports this module, and needs none of the servers
-    from tests.system.pairs.backends import Backend
+lazy from tests.system.pairs.backends import Backend
 
 QUEUE = "work"
 """The queue of the tasks that have the features. All other tasks are in ``OTHER_QUEUE``."""

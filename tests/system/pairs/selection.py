@@ -1,7 +1,5 @@
 """Cover every pair of features with few scenarios."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from random import Random
 

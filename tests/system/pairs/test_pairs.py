@@ -1,7 +1,5 @@
 """Any two features either keep both promises across a deployment, or are rejected as ``rejections.py`` lists."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A worker that a test steps through its work. The store, the executor and the maintenance are the real ones."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ python -m tests.system.planted_faults            all faults
 python -m tests.system.planted_faults redis      the faults whose names contain this text
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

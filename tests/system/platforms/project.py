@@ -4,8 +4,6 @@ The default is this Python under the macOS simulation. ``windows.sh`` sets WINE_
 Ctrl-C is sent as SIGINT to the process group, as a terminal sends it, and Wine turns that into the console's Ctrl-C.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """A notebook cell that defines handlers, schedules or hooks can run again. In a module, that remains an error."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

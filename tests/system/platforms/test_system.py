@@ -1,7 +1,5 @@
 """The platform module's portable parts, and schedules on a machine without a time zone database."""
 
-from __future__ import annotations
-
 import re
 import select
 import sys

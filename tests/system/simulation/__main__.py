@@ -12,8 +12,6 @@ python -m tests.system.simulation --outages               orders that fail, with
 python -m tests.system.simulation --operation cancel      fail the n-th store call of these operations, for every n
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import itertools

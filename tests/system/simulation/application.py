@@ -3,20 +3,16 @@
 All handlers run the same coroutine, ``_perform``. A plain function drives it with ``BlockingCalls``, which never yield.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Coroutine, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 from taskmq import App, Encrypted, Limit, QueueConfig, Rate, Retry, TaskFailed, TaskState, current
 from tests.system.simulation.history import Attempt, TaskSpec
-
-if TYPE_CHECKING:
-    from tests.system.simulation.run import Run
+lazy from tests.system.simulation.run import Run
 
 SECRET = "a-diagnosis-in-plaintext"
 RETRY = Retry(max_attempts=4, backoff="fixed", base=0.5, jitter=False)

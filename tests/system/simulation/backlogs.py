@@ -1,15 +1,10 @@
 """Observe the counts and ages of partitions together with the list of tasks, and purge an order or a customer."""
 
-from __future__ import annotations
-
 import time
-from typing import TYPE_CHECKING
 
 from taskmq import App, TaskState
 from tests.system.simulation.operators import persist
-
-if TYPE_CHECKING:
-    from tests.system.simulation.run import Run
+lazy from tests.system.simulation.run import Run
 
 
 def observe_backlogs(run: Run, app: App) -> None:

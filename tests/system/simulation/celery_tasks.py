@@ -1,11 +1,9 @@
 """Celery's tasks in the simulated program, with Celery's own tracer and a result backend in memory."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from celery import Celery
 
@@ -14,9 +12,7 @@ from taskmq._rules.lease import DIED
 from taskmq.celery.broker import celery_id
 from taskmq.celery.handlers import Handlers
 from tests.system.simulation.operators import persist
-
-if TYPE_CHECKING:
-    from tests.system.simulation.run import Run
+lazy from tests.system.simulation.run import Run
 
 HANDLERS = {"celery_once": False, "celery_again": True}
 """The value of ``acks_late`` for each task."""

@@ -4,8 +4,6 @@ Every source replaces the tasks that it loses. The store's claims are recorded, 
 fairness_promises.py checks these records. Random programs compare the other stores with the memory store.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from contextlib import ExitStack

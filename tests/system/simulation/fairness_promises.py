@@ -1,7 +1,5 @@
 """The promises of scheduling (model.md §10), each as one check of an endless workload. Checks yield violations."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator

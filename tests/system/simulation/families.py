@@ -3,19 +3,15 @@
 Afterwards, the operator removes the numbered changes of one order while they run.
 """
 
-from __future__ import annotations
-
 import time
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskmq import App, Dead, Retry, TaskState, current
 from taskmq._jobs.endings.reactions import cancel_tasks
 from tests.system.simulation.application import FAMILY_QUEUE
 from tests.system.simulation.operators import persist
-
-if TYPE_CHECKING:
-    from tests.system.simulation.run import Run
+lazy from tests.system.simulation.run import Run
 
 PLOTS = ("cancel the import", "cancel the task", "cancel the parent", "retry the step", "expire")
 REMOVALS = ("cancel the parent", "cancel the tasks", "purge")

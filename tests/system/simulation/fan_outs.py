@@ -3,20 +3,16 @@
 The tasks have their own queue, which the run's listings leave out. ``promises/fan_outs.py`` has the checks.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskmq import App, Dead, Retry, TaskState, current
 from tests.system.simulation.application import FAN_OUT_QUEUE
 from tests.system.simulation.operators import persist
-
-if TYPE_CHECKING:
-    from tests.system.simulation.run import Run
+lazy from tests.system.simulation.run import Run
 
 ROUTES = ("return", "chain", "children", "schedule", "start", "enqueue")
 RECORD_COUNT, VERSION_COUNT = 4, 3

@@ -4,8 +4,6 @@ A feature is a function that changes a ``TaskSpec``. It may add actions for the 
 and the attempt, and follow-ups for an operator, which get an ``Operator`` and the spec.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -4,19 +4,14 @@ The first task of each order ends when the flood begins. It has a customer, so t
 one run with it. ``promises/floods.py`` has the checks.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING
 
 from taskmq import App, Retry, TaskState, current
 from tests.system.simulation.application import FAN_OUT_QUEUE
 from tests.system.simulation.operators import persist
-
-if TYPE_CHECKING:
-    from tests.system.simulation.run import Run
+lazy from tests.system.simulation.run import Run
 
 DUE_ORDER, STEP_ORDER = "due", "steps"
 POSITIONS = [0, 1, 2, 3, 4]

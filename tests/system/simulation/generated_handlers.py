@@ -1,20 +1,16 @@
 """Run the generated handlers of the replay rule's checker (long_tasks/programs.py) on the simulated workers."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskmq import App, Dead, Retry, TaskMQError, current
 from tests.system.simulation.history import WorkerProcess
 from tests.system.simulation.operators import persist
 from tests.unit.jobs.long_tasks import programs
-
-if TYPE_CHECKING:
-    from tests.system.simulation.run import Run
+lazy from tests.system.simulation.run import Run
 
 RETRY = Retry(max_attempts=6, backoff="fixed", base=1, jitter=False)
 

@@ -3,8 +3,6 @@
 Times are simulated seconds since the start of the run.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field

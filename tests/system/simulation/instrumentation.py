@@ -3,8 +3,6 @@
 Call ``install`` before anything imports taskmq. The files stay as they are.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import hashlib

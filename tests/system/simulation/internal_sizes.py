@@ -1,7 +1,5 @@
 """Shrink the package's batches, pages and pieces, so that a small workload crosses their boundaries."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 

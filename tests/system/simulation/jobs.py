@@ -4,22 +4,18 @@ Each job has two runs in one order. A task's *path* has its position at each lev
 Each level has its own retentions, so maintenance deletes records while the job runs.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from taskmq import App, Dead, Retry, TaskFailed, TaskInfo, TaskNotFound, TaskState, current
 from tests.system.simulation.application import FAMILY_QUEUE
 from tests.system.simulation.operators import persist
-
-if TYPE_CHECKING:
-    from tests.system.simulation.run import Run
+lazy from tests.system.simulation.run import Run
 
 STEP, AWAITED, FORGOTTEN = "step", "awaited child", "forgotten child"
 STOPS = ("cancel", "cancel all", "purge the customer", "purge the order")

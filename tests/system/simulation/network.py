@@ -1,7 +1,5 @@
 """The network between the simulated processes and the store, with latency, outages and lost responses."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Fail the n-th store call of an operation, for every n. Random timing seldom hits the moment between two calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import count

@@ -1,23 +1,18 @@
 """What producers and operators do. Each runs in its own process, and repeats a call that the network has failed."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskmq import App, InvalidArgument, TaskFinished, TaskInfo, TaskNotFound, TaskState, TransportError
 from tests.system.simulation.application import Item, item_of, task_of
 from tests.system.simulation.history import Incident, TaskSpec
 from tests.system.simulation.network import operation
-
-if TYPE_CHECKING:
-    from tests.system.simulation.run import Run
-
+lazy from tests.system.simulation.run import Run
 
 APPROVAL = "approved"
 SCHEDULE_WAIT = 3

@@ -5,8 +5,6 @@ futures and thread pools remain the standard library's own. Each replacement beh
 threads and after the simulation, because a module that is imported meanwhile may keep it.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import os

@@ -6,8 +6,6 @@
 4. An operator removes the obstacles, and the workers finish the rest.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import time

@@ -4,8 +4,6 @@ Every simulated thread is a greenlet, and one runs at a time. When all are block
 so waiting takes no real time. ``patches.py`` makes the standard library use these classes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

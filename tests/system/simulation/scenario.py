@@ -1,7 +1,5 @@
 """The workload, the workers and the incidents that a seed stands for."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from random import Random

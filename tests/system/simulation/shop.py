@@ -1,7 +1,5 @@
 """An app for simulations of customers with tasks of different durations."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from contextlib import ExitStack

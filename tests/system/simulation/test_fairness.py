@@ -1,7 +1,5 @@
 """The promises of scheduling hold under endless load with real workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``why`` and ``doctor`` name the causes of unfair waits, and the settings that would help."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """A customer gets the same results and the same use of its plan beside another customer as alone (model.md §6)."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """A partition's rate (model.md §6) holds together with a limit, with real workers in simulated time."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Retrying all failures after an outage sends no reminder that was moved or cancelled meanwhile (model.md §7)."""
 
-from __future__ import annotations
-
 import random
 import time
 

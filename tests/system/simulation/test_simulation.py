@@ -1,7 +1,5 @@
 """Every promise holds for the fixed seeds, and a seed repeats exactly. ``make simulate`` runs new seeds."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

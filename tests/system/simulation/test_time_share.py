@@ -1,7 +1,5 @@
 """The promises of ``share="time"`` (model.md §10) hold with real workers in simulated time."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

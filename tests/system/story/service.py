@@ -1,7 +1,5 @@
 """A small service with three customers, whose store and handlers' records outlive its apps."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

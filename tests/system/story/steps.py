@@ -1,7 +1,5 @@
 """The events of a service's first year. Each gets the service and a customer, and its result is compared too."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections import Counter

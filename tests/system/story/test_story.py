@@ -1,7 +1,5 @@
 """Every store shows what SQLite shows during a service's first year, with a new app for each step."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -6,8 +6,6 @@ Every run has plain and ordered tasks (``tasks``), and by default all other work
 Exits with 1 when a figure is not zero or a fault did not happen. The histories of such a run are kept.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """One torture run: a store, its faults and the verdict."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path

@@ -8,8 +8,6 @@ A run counts only if the history shows that its faults took effect. A kill that 
 cost no lease, or an unnoticed outage tests nothing.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

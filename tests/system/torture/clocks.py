@@ -4,8 +4,6 @@ taskmq reads the time of day from Python and measures durations on the monotonic
 before taskmq is imported, adding an offset that it reads from a file.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 import time

@@ -1,7 +1,5 @@
 """The faults, by name. Each is applied to a running rig and returns when the fault is over."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

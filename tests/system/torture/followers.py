@@ -4,8 +4,6 @@ Each context manager yields a function that promotes the standby and points the 
 as it must be where nothing may be lost.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

@@ -18,8 +18,6 @@ fault      the fault and its victim: see ``Fault`` in ``checker.py``
 ========== ============================================================================================================
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -3,8 +3,6 @@
 Writers commit late or roll back. Each committed version of a document must become one task, in sequence.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
@@ -13,7 +11,6 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from random import Random
 from threading import Event
-from typing import TYPE_CHECKING
 
 from taskmq import TaskMQError
 from taskmq._app.inbox.connections import Connection, connection_to, engine_of
@@ -22,9 +19,7 @@ from tests.support.sql_servers import PostgresServer
 from tests.system.torture.checker import Verdict
 from tests.system.torture.rig import DidNotHappen, wait_for
 from tests.system.torture.stores import Place, Restart
-
-if TYPE_CHECKING:
-    from tests.system.torture.incidents import Deployment
+lazy from tests.system.torture.incidents import Deployment
 
 TABLE = "torture_inbox"
 DOCUMENTS, CUSTOMERS, WRITERS, WORKERS = 24, 4, 6, 4

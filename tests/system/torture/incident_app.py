@@ -1,7 +1,5 @@
 """The app that the workers of incidents.py run. Each incident copies this file into its own folder."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import signal

@@ -3,8 +3,6 @@
 Each incident runs real workers of incident_app.py on a store, and returns what went wrong.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

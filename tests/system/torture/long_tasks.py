@@ -10,20 +10,15 @@ ledger    at the end of the run: the refs of all credits that are ``booked``, on
 ========= =============================================================================================================
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tests.system.torture.history import Event, Journal
-
-if TYPE_CHECKING:
-    from taskmq import App, Retry
-
+lazy from taskmq import App, Retry
 
 STEPS = 4
 WORK = 0.02

@@ -1,22 +1,17 @@
 """Incidents that operators and customers cause on purpose: maintenance, and a long transaction."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
 from uuid import uuid4
 
 from taskmq import App, Debounce, Message, OutcomeUnknown, TransportUnavailable
 from tests.system.torture.checker import Verdict
 from tests.system.torture.rig import DidNotHappen, wait_for
-
-if TYPE_CHECKING:
-    from tests.system.torture.incidents import Deployment
+lazy from tests.system.torture.incidents import Deployment
 
 TIMEOUT = 60.0
 

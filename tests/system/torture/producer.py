@@ -5,24 +5,19 @@ What was not acknowledged is enqueued again, the very same messages, until it is
 python -m tests.system.torture.producer URL FOLDER CLOCK VERSION    the version of the handlers, or nothing
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import signal
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from tests.system.torture import clocks, long_tasks, workloads
 from tests.system.torture.history import Journal, Scene
-
-if TYPE_CHECKING:
-    from taskmq import App
-    from taskmq._model.message import Message
+lazy from taskmq import App
+lazy from taskmq._model.message import Message
 
 PAUSE = 0.05
 LONGEST_REST = 1.0

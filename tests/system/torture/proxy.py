@@ -1,7 +1,5 @@
 """A proxy with a fixed address that can withhold responses, slow or silence a connection, or switch servers."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import threading

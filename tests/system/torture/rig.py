@@ -4,8 +4,6 @@ To hit a process at a useful point, the rig freezes it and reads its history. If
 it and tries again shortly afterwards.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

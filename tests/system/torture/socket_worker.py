@@ -3,22 +3,18 @@
 python -m tests.system.torture.socket_worker URL FOLDER CLOCK LEASE    the lease is what the queues have
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from tests.system.torture import clocks
 from tests.system.torture.history import Journal
 from tests.system.torture.worker import THREADS, WORK
-
-if TYPE_CHECKING:
-    from taskmq.client import Execution
+lazy from taskmq.client import Execution
 
 REFUSED = ("LEASE_LOST", "ALREADY_SETTLED")
 """Errors after which it is certain that an end did not count."""

@@ -4,8 +4,6 @@ The servers are real and durable: Redis and Valkey use ``appendfsync always``, a
 is placed in front where responses must be lost or another server must take over.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

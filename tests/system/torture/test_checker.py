@@ -1,7 +1,5 @@
 """Each rule of the checker rejects exactly the histories that violate it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The checks of the long-task workloads notice each violation, and the workloads survive a killed worker."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A short ``make torture``: each kind of fault once, on the stores that handle it differently."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

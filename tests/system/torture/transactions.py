@@ -1,7 +1,5 @@
 """The fault ``transactions``: several long transactions of callers enqueue concurrently, and stay open during work."""
 
-from __future__ import annotations
-
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor

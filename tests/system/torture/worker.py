@@ -3,20 +3,16 @@
 python -m tests.system.torture.worker URL FOLDER CLOCK LEASE
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from tests.system.torture import clocks, long_tasks, workloads
 from tests.system.torture.history import Journal
-
-if TYPE_CHECKING:
-    from taskmq._stores.base import Claim, Claimed, Settle, Store
+lazy from taskmq._stores.base import Claim, Claimed, Settle, Store
 
 THREADS = 2
 WORK = 0.05

@@ -10,13 +10,10 @@
 A run passes the names to its processes in the environment variable ``TORTURE_WORKLOADS``.
 """
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-if TYPE_CHECKING:
-    from taskmq import App
+lazy from taskmq import App
 
 NO_DELAYS = "no-delays"
 """Passed along with the workloads when a store cannot keep its promises for delayed tasks."""

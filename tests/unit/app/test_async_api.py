@@ -1,7 +1,5 @@
 """The async variants of all calls that wait for the store."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """Bad input and the error that it gets, one row for each case."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, timedelta, timezone

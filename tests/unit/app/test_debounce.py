@@ -1,7 +1,5 @@
 """The ``debounce`` option and ``key_until="started"``, as applications use them."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor

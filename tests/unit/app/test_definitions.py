@@ -1,7 +1,5 @@
 """Queue settings and task options reach every interface from their one definition."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, fields
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """The content digest of an idempotency key is stable across versions of taskmq."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import App, Limit, Retry

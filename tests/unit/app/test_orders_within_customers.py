@@ -1,7 +1,5 @@
 """``partition`` together with ``ordered_by``, as applications use them. The conformance suite tests the stores."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import App, Dead, Debounce, InvalidArgument, Partition, QueueConfig, TaskState, current

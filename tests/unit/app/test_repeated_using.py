@@ -1,7 +1,5 @@
 """A repeated ``using`` copies an earlier result, and must give the same task or error as the first call."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Every route by which a task is sent, with every option, from the call or from the handler, on a real worker."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Spellings that users try first either work, or get an error that names the right one."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

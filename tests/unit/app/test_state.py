@@ -1,7 +1,5 @@
 """Tasks as FastAPI routes return them."""
 
-from __future__ import annotations
-
 import msgspec
 from fastapi import FastAPI
 from fastapi.testclient import TestClient

@@ -1,7 +1,5 @@
 """A Celery app on taskmq, with a store and results in this process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

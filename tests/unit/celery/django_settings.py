@@ -1,7 +1,5 @@
 """The settings of a Django project with Celery."""
 
-from __future__ import annotations
-
 from tests.support.sql_servers import postgres_server
 
 SETTINGS = """

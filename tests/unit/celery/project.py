@@ -1,7 +1,5 @@
 """Write a Celery project to a folder, and run commands in it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What ``doctor`` lists for a Celery app, what a worker rejects, and how schedules are translated."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Callable

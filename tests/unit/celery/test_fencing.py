@@ -1,7 +1,5 @@
 """An attempt that has lost its task leaves the result backend to the attempt that holds it."""
 
-from __future__ import annotations
-
 import time
 import uuid
 

@@ -1,7 +1,5 @@
 """A row of the inbox calls a Celery task with the options of its decorator and its routes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from uuid import UUID
 

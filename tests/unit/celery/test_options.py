@@ -1,7 +1,5 @@
 """Customers, orders and the other options of taskmq in Celery's decorators, chains, fan-outs and schedules."""
 
-from __future__ import annotations
-
 import logging
 import time
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """``taskmq worker`` with a Celery app: time limits, crashes, Django and django-celery-beat."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``taskmq move --from-celery`` with real brokers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Celery's tasks, canvas and control on a taskmq worker in this process."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

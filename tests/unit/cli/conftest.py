@@ -1,7 +1,5 @@
 """A project in a temporary folder, and the command line run in it."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

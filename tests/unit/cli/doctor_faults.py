@@ -1,7 +1,5 @@
 """The faults that ``doctor`` must find, and how to cause each."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import sqlite3

@@ -1,7 +1,5 @@
 """The sample project for command-line tests, with helpers that access its store directly."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import closing

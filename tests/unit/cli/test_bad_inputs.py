@@ -1,7 +1,5 @@
 """Bad input and the error that it gets, one row for each case."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

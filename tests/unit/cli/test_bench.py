@@ -1,7 +1,5 @@
 """``taskmq bench`` measures a store and leaves no data behind."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The command as a process: its imports, and how a worker starts and exits."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

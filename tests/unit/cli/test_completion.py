@@ -1,7 +1,5 @@
 """Tab completion: the shell scripts and their suggestions."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

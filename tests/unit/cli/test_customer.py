@@ -1,7 +1,5 @@
 """``taskmq customer`` and ``app.customer()`` on each store, and where a running task's customer is visible."""
 
-from __future__ import annotations
-
 import json
 import logging
 import uuid

@@ -1,7 +1,5 @@
 """``taskmq doctor`` and ``app.doctor()`` report each injected fault with the same text."""
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3

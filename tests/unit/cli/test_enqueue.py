@@ -1,7 +1,5 @@
 """``taskmq enqueue`` of one task."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

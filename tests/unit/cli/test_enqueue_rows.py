@@ -1,7 +1,5 @@
 """``taskmq enqueue --from`` enqueues exactly one task per row."""
 
-from __future__ import annotations
-
 import gc
 import json
 from contextlib import closing

@@ -1,7 +1,5 @@
 """How the command line shows a task."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``taskmq health``, as a container's probe runs it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

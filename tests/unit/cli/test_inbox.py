@@ -1,7 +1,5 @@
 """The commands that know the inbox."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from dataclasses import astuple

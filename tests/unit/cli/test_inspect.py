@@ -1,7 +1,5 @@
 """``taskmq status``, ``task`` and ``dead``: inspecting and controlling a store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

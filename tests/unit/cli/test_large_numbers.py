@@ -1,7 +1,5 @@
 """No number on the command line ends as an internal error."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """One request to stop is graceful under every usual launcher."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Long tasks on the command line and in the dashboard."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``taskmq move``, from one file to another."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any

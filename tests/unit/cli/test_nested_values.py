@@ -1,7 +1,5 @@
 """Values that are nested as deeply as a producer can encode them break no command."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """``taskmq why``, ``queue`` and ``partition``."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

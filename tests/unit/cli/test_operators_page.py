@@ -1,7 +1,5 @@
 """Check the examples and tables in docs/operation/operators.md and docs/operation/troubleshooting.md."""
 
-from __future__ import annotations
-
 import re
 
 from taskmq._app.doctor import checks

@@ -1,7 +1,5 @@
 """Operator commands against a Redis server, with and without Lua."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """``taskmq schedule``, with one schedule declared in code and others only in the store."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

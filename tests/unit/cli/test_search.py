@@ -1,7 +1,5 @@
 """Searching from the command line, short ids, colour, and suggestions for mistyped commands."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Properties of all output: it contains no password, and no control character from a user's text."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

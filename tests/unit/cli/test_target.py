@@ -1,7 +1,5 @@
 """How a command selects its app and store, and the errors when none is configured."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``taskmq task delete``."""
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

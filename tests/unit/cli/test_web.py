@@ -1,7 +1,5 @@
 """The startup checks of ``taskmq web``. The pages are tested in tests/unit/web."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A worker process's task log, and its handling of an app's own logging setup."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

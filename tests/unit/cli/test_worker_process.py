@@ -1,7 +1,5 @@
 """``taskmq worker`` as a process: in a container, from cron, and with handlers that leave things behind."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """``taskmq workflow``, and how other commands show steps."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Names for the queues and tenants of tests."""
 
-from __future__ import annotations
-
 from taskmq.client import Client
 from tests.unit.server.kit import Running
 

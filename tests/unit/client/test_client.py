@@ -1,7 +1,5 @@
 """The client and its workers against a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

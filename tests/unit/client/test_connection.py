@@ -1,7 +1,5 @@
 """The thread-safe wrapper of a worker's WebSocket connection."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

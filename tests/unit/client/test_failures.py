@@ -1,7 +1,5 @@
 """The failures of a server's workers are reported like those of other workers."""
 
-from __future__ import annotations
-
 from taskmq import App, Debounce, Retry, outcome
 from taskmq._stores.base import Claim, Extend, Renewal, Settle, Settlement
 from tests.support.signals import TIMEOUT

@@ -1,7 +1,5 @@
 """How a remote worker handles each message, tested without a server."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

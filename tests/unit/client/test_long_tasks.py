@@ -1,7 +1,5 @@
 """Long tasks through a server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import dataclass

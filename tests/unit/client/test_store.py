@@ -1,7 +1,5 @@
 """``App("https://…")``: running tasks through a server, within the token's scopes."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The remote worker reconnects, renews leases in time, and loses no slot or task to a failing handler."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import multiprocessing

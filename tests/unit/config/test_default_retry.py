@@ -1,7 +1,5 @@
 """The app's default retry policy, and ending many backoffs with ``taskmq task run``."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Where settings come from when they are not given as arguments."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """The databases of a Django project."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Django tasks, to be imported after Django is configured."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from datetime import date

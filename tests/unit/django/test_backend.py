@@ -1,7 +1,5 @@
 """The backend for Django's Tasks framework, tested with the settings of its example project."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A Django project in a realistic host: PgBouncer in transaction mode, Sentry, mail to the admins, and a launcher."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Run ``promtool`` on the supplied monitoring files."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Prometheus evaluates the supplied alerts on the metrics of a store with customers and orders."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from contextlib import closing

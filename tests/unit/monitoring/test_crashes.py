@@ -1,7 +1,5 @@
 """The process that ends the last lease of a task logs and counts its failure."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

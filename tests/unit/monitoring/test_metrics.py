@@ -1,7 +1,5 @@
 """Prometheus metrics, and the alert rules and dashboards built on them."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

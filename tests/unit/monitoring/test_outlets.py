@@ -1,7 +1,5 @@
 """Send a URL's password and an encrypted value through every outlet, and compare the result with the manual's table."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """How dead tasks are reported to Sentry."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from typing import Annotated, Any

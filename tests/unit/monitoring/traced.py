@@ -1,7 +1,5 @@
 """An app whose spans go to the receiver of the tests; children of the pool ``processes`` import it as well."""
 
-from __future__ import annotations
-
 import os
 from threading import Event
 

@@ -1,7 +1,5 @@
 """Cron expressions around daylight saving changes, compared with a brute-force implementation."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 from itertools import islice, takewhile

@@ -1,7 +1,5 @@
 """A key's token bucket never allows too many starts and never wastes a token."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Decisions about a schedule's ticks, with a fake clock."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import UTC, datetime
 from itertools import count, islice

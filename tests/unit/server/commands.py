@@ -1,7 +1,5 @@
 """Run a server and its commands as processes."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Create an empty database of each kind for servers under test."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

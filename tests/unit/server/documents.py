@@ -1,7 +1,5 @@
 """Validate server responses against the server's OpenAPI document and message schemas."""
 
-from __future__ import annotations
-
 import json
 import re
 from functools import cache

@@ -1,7 +1,5 @@
 """A real server on a thread of this process, with helpers to send it requests."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import json

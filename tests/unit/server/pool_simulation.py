@@ -1,7 +1,5 @@
 """Simulate a node in virtual time: connections that claim continuously, 10 ms queries and a polling driver."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections.abc import Callable

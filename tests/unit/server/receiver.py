@@ -1,7 +1,5 @@
 """A real HTTP server that receives tasks, as a user would write one."""
 
-from __future__ import annotations
-
 import json
 import queue
 import ssl

@@ -3,8 +3,6 @@
 python -m tests.unit.server.scheduler_process server|worker URL NAMESPACE CLOCK
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

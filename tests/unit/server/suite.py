@@ -4,8 +4,6 @@ The store behind an environment uses the scenario's clock. Maintenance, which no
 when a scenario requests it. This server can also empty an environment, which no token can do.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

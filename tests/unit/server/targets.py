@@ -1,7 +1,5 @@
 """Resources in one queue, and for each route the requests that try to reach them."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

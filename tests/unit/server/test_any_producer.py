@@ -1,7 +1,5 @@
 """Tasks of an App reach the workers of the protocol, and tasks of the HTTP API reach any Python handler."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any

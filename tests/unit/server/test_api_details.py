@@ -1,7 +1,5 @@
 """Details of the API contract: error locations, list bounds, history contents and patch merging."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import Any

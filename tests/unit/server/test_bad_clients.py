@@ -1,7 +1,5 @@
 """Clients that stall, never read or never stop are disconnected without affecting others."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import select

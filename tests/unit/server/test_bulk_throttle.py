@@ -1,7 +1,5 @@
 """When bulk calls may start alongside light ones, on an event loop with a fake clock."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import NamedTuple

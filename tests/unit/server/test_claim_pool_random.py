@@ -1,7 +1,5 @@
 """Check the claim pool's invariants with random programs against a model store."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

@@ -4,8 +4,6 @@ In U1, U2 and U7 a connection finds something each time. There the four statemen
 setting that counts every claim; these cases are tried both ways.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The commands taskmq migrate, admin and server, and the protocol example."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Concurrent changes to one resource by two requests, servers or commands are never lost."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

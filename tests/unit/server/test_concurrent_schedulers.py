@@ -1,7 +1,5 @@
 """Servers and workers fire the ticks of one store together while some of them freeze or die."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from contextlib import ExitStack, closing

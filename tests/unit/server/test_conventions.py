@@ -1,7 +1,5 @@
 """Rules for every request: the order of checks, limit errors, and isolation between tenants."""
 
-from __future__ import annotations
-
 import json
 import re
 import threading

@@ -1,7 +1,5 @@
 """The commands for customers, with a token that covers only one of a server's queues."""
 
-from __future__ import annotations
-
 from taskmq import App
 from taskmq.client import Client
 from tests.unit.server.commands import PLACE, run, server

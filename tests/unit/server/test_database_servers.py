@@ -1,7 +1,5 @@
 """A node on PostgreSQL and MariaDB: lock contention, fairness over wss://, and the example."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

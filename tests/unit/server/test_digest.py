@@ -1,7 +1,5 @@
 """The canonical encoding that decides whether an idempotency key's content is the same."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import random

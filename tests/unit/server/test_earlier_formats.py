@@ -1,7 +1,5 @@
 """Dashboard sessions and worker sessions that version 0.1.0 created stay valid after an upgrade."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Creating and deleting namespaces and environments over HTTP, and audit log retention."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Loss points that a proxy cannot simulate: dead sockets, killed nodes and a lost response to COMMIT."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

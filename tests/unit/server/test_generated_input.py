@@ -1,7 +1,5 @@
 """Requests generated from the OpenAPI document never cause an internal error on any route."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Input that a database store accepts also works through a server, whose requests are limited in size."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import App, Dead, IdempotencyConflict, TaskFailed, outcome

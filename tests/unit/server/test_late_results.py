@@ -1,7 +1,5 @@
 """A session agrees with the store, although other messages arrive between a store call and its result."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import contextmanager
 

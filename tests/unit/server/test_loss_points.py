@@ -1,7 +1,5 @@
 """Every row of the loss-point table: a proxy between worker and server drops just that message."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

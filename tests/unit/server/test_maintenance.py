@@ -1,7 +1,5 @@
 """The server's periodic maintenance."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq._stores.base import Maintain, Maintained

@@ -1,7 +1,5 @@
 """One server with many environments: shared resources and maintenance."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Server migrations: intermediate versions and concurrent runs."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path

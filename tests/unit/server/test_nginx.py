@@ -1,7 +1,5 @@
 """Two servers behind nginx, as docs/operation/server-operation.md configures it."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A node as a whole: a slow database, several nodes over one, TLS, limits of connections."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """Aging order over HTTP, and the columns behind it, on each database."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

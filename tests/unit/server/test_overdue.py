@@ -1,7 +1,5 @@
 """Attempts whose timeout or deadline passes while their worker is silent."""
 
-from __future__ import annotations
-
 import threading
 import uuid
 from pathlib import Path

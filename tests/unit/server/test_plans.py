@@ -1,7 +1,5 @@
 """The plans of customers on a server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

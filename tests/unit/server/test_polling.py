@@ -1,7 +1,5 @@
 """Workers that use HTTP polling instead of a WebSocket, including abandoned claims."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

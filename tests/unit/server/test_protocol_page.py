@@ -1,7 +1,5 @@
 """Check docs/reference/protocol.md against the server."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

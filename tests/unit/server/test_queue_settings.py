@@ -1,7 +1,5 @@
 """A queue's settings over HTTP: the same as the library's, by other names."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Application quotas over HTTP: who may set them, what they reject or delay, and how that is reported."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Quotas hold exactly over two servers, two environments and fifty workers, on every database."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Schedules over HTTP: creation, versions, control, and the schedule fields of their tasks."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Searching tasks over HTTP, and through an app whose store is a server."""
 
-from __future__ import annotations
-
 from taskmq import App
 from tests.unit.server.kit import Running
 

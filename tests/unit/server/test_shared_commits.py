@@ -1,7 +1,5 @@
 """Concurrent single submits share a transaction, and each gets the response that it would have got alone."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Tokens over HTTP: creation rights, narrowing, rotation and the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 

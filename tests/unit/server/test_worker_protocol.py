@@ -1,7 +1,5 @@
 """The worker protocol over a real socket: sequencing, repeats, resuming and disconnects."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Workflows over HTTP, run by workers that are unaware of them, and invalid workflows."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Create and list tokens."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.unit.server.kit import Running

@@ -1,7 +1,5 @@
 """The database behind memory://, the sandbox and eager mode: isolation, forks, imports and old libraries."""
 
-from __future__ import annotations
-
 import multiprocessing
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """The pytest plugin in separate pytest runs, and the examples in docs/guides/testing.md."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

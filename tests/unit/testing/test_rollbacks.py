@@ -1,7 +1,5 @@
 """A sandbox drops the tasks of SQLAlchemy transactions that are rolled back."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The sandbox for users' tests. Each app here has a SQLite store that no test may touch."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

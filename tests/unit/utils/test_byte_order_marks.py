@@ -1,7 +1,5 @@
 """Files with secrets may begin with a byte-order mark."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The clocks of a process."""
 
-from __future__ import annotations
-
 import runpy
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The number of CPUs that a process may use."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Task ids."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from uuid import RFC_4122, UUID
 

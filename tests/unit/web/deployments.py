@@ -1,7 +1,5 @@
 """The ways of serving the dashboard, each with an app on the same store and the values for its sign-in form."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

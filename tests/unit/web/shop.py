@@ -1,7 +1,5 @@
 """A sample shop with data for every dashboard page, and a client that browses it."""
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Callable, Iterator

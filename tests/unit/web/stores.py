@@ -1,7 +1,5 @@
 """Empty stores for the dashboard's tests."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from pathlib import Path

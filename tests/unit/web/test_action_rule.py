@@ -1,7 +1,5 @@
 """The rule for every action: its preview, its effect and its notice agree, and Undo restores the earlier state."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict

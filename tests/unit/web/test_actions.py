@@ -1,7 +1,5 @@
 """Dashboard actions and their access checks."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Mounting the dashboard in other applications, and authentication in ``taskmq web``."""
 
-from __future__ import annotations
-
 import io
 import re
 import signal

@@ -1,7 +1,5 @@
 """The dashboard's queries do not grow with the size of the store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The pages that answer why a customer is slow: partitions and limits."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

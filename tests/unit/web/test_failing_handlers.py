@@ -1,7 +1,5 @@
 """A handler that keeps failing is shown while its tasks still have attempts, on every store."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Hidden values affect no page, and no task or parameter breaks a page."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

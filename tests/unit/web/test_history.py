@@ -1,7 +1,5 @@
 """The queue history that dashboards record together in the store."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Every page of the dashboard, over a real store."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The serving order that the dashboard shows."""
 
-from __future__ import annotations
-
 from taskmq import App, QueueConfig
 from taskmq._stores.base import Claim
 from taskmq.outcome import Ack

@@ -1,7 +1,5 @@
 """What support sees and does in the dashboard: selections, a customer's page, causes of waits, keys and forms."""
 
-from __future__ import annotations
-
 import html
 import re
 from datetime import date

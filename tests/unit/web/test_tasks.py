@@ -1,7 +1,5 @@
 """The Tasks and Handlers pages, the enqueue form, and the actions on selected tasks and workflows."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterator

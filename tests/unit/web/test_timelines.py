@@ -1,7 +1,5 @@
 """The pages of workflows and long tasks, failed workflows, and the enqueue form for models."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Annotated, TypedDict
 

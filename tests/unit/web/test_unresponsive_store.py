@@ -1,7 +1,5 @@
 """Dashboard pages when the store hangs."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

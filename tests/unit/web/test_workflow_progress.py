@@ -1,7 +1,5 @@
 """The progress of workflows on the dashboard."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import App

@@ -1,7 +1,5 @@
 """Batch handlers for workers in other processes. ``BATCH_URL`` names the store, and ``BATCH_LOG`` the log of calls."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Fixtures for apps on a memory store that injects failures and records calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

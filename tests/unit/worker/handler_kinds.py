@@ -1,7 +1,5 @@
 """Handlers and hooks of every kind that can be called, in a module that child processes can import."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import functools

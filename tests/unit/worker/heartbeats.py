@@ -1,7 +1,5 @@
 """Wait in real time for the heartbeats of a worker that uses the ``frequent_heartbeats`` fixture."""
 
-from __future__ import annotations
-
 from taskmq.testing.clock import FakeClock
 from tests.support.faulty import Faulty
 

@@ -7,8 +7,6 @@ loses nothing that was held), each at its first attempt, ordered partitions in t
     python -m tests.unit.worker.rolling [RESTARTS] [POOL…]
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import statistics

@@ -1,7 +1,5 @@
 """``async def`` hooks are awaited in order, on their handlers' event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Backoff during an outage: growing pauses, one warning and one recovery message."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """Workers gather the tasks of batch handlers, isolate failing items, and keep the order of partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Budgets, reported costs and paused limit keys, as applications use them."""
 
-from __future__ import annotations
-
 import importlib
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """With two app versions side by side, each worker runs the tasks that it knows and leaves the rest."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack

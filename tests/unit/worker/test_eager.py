@@ -1,7 +1,5 @@
 """Running tasks without a worker: ``task.apply()`` and the ``eager`` setting."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Orders and limits on concurrency cover the threads of a coroutine, and a cancelled coroutine can clean up."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import math

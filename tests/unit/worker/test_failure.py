@@ -1,7 +1,5 @@
 """How tracebacks are shortened."""
 
-from __future__ import annotations
-
 import logging
 import textwrap
 

@@ -1,7 +1,5 @@
 """Every kind of handler and hook runs in every pool, awaited if necessary, in a separate context."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Shutdowns on every store, and workers in unusual processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

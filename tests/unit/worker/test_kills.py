@@ -1,7 +1,5 @@
 """SIGKILL between claim and settle loses nothing, charges only the running task, and keeps at-most-once."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What a worker does with its leases: marks, heartbeats, cancels, and being fenced."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

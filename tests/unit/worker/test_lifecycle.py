@@ -1,7 +1,5 @@
 """Options, start, drain, hooks, and the two kinds of handlers."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

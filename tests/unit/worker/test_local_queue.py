@@ -1,7 +1,5 @@
 """The local queue: which thread gets which job, in what order, and without lost wake-ups."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

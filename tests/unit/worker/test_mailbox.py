@@ -1,7 +1,5 @@
 """A pool thread's mailbox never loses a wake-up."""
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import Iterator

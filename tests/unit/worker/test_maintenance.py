@@ -1,7 +1,5 @@
 """The worker's maintenance thread."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """A task that is sent by name fails without its handler's customer, order or key. Other omissions are logged once."""
 
-from __future__ import annotations
-
 import re
 import time
 import uuid

@@ -1,7 +1,5 @@
 """A worker refuses to start alongside a worker before 2.0."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

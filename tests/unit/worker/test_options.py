@@ -1,7 +1,5 @@
 """Worker options with effects beyond the worker: weights, stored settings and unenforceable timeouts."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

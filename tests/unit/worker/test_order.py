@@ -1,7 +1,5 @@
 """The start order inside a worker: priority, aging, runs and hand-backs."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable

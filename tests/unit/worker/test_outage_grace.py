@@ -1,7 +1,5 @@
 """The limit on reaping after a gap in a process's contact with the store, and the stores' support for it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

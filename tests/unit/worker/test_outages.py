@@ -3,8 +3,6 @@
 A worker may also start before its store does, for example at boot or when a deployment restarts both.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sqlite3

@@ -1,7 +1,5 @@
 """How outcomes are sent to the store: order and rejections."""
 
-from __future__ import annotations
-
 import logging
 from itertools import count
 

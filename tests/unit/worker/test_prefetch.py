@@ -1,7 +1,5 @@
 """The number of tasks that a worker may prefetch."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq._worker.core import prefetch

@@ -1,7 +1,5 @@
 """Progress reports, and how soon and how often they are stored."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

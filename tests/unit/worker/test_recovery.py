@@ -1,7 +1,5 @@
 """A worker's recovery from crashes of other workers, rejected requests, lost responses and lost data."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sqlite3

@@ -1,7 +1,5 @@
 """Resources in workers, sandboxes, ``apply()`` and eager mode."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

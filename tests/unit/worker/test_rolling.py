@@ -1,7 +1,5 @@
 """The short form of ``rolling.py``; a hundred restarts of each pool take some minutes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

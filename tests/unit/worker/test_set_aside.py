@@ -1,7 +1,5 @@
 """Workers set aside the tasks that none of them can run, so that these tasks do not stop their customers."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

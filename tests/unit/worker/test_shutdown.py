@@ -1,7 +1,5 @@
 """Worker shutdown: which tasks are handed back, finished or abandoned, and the exit code."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

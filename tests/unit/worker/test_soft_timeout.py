@@ -1,7 +1,5 @@
 """``soft_timeout`` raises an exception inside the handler, or is rejected where it cannot."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """A worker whose store fails, and a worker that fails itself."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable

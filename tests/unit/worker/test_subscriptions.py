@@ -1,7 +1,5 @@
 """Workers that subscribe to queues by pattern."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from pathlib import Path

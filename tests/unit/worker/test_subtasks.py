@@ -1,7 +1,5 @@
 """Handlers that wait for other tasks or for their worker: errors, warnings and supported cases."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The waiter polls once for each wake-up and never spins."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from typing import cast

@@ -1,7 +1,5 @@
 """Follow pages, and print each real output that differs: ``python -m tests.release.docs.walkthrough PAGE…``."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

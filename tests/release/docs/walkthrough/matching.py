@@ -1,7 +1,5 @@
 """Compare the output on a page with the real output, apart from ids, times and the width of columns."""
 
-from __future__ import annotations
-
 import re
 
 _ID = r"\b[0-9a-f]{32}\b"

@@ -1,7 +1,5 @@
 """Turn the code blocks and comments of a page into the actions of a reader."""
 
-from __future__ import annotations
-
 import doctest
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Perform the actions of a page."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """The reader's terminals: shell commands and a Python session."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ Every public function of a module in this package is a check. It takes the ``His
 for each violation.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import pkgutil

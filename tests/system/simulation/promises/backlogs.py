@@ -1,7 +1,5 @@
 """The counts and ages of queues, customers and orders agree with the list of tasks, and a purge is final."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from taskmq import TaskInfo, TaskState

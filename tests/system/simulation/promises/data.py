@@ -1,7 +1,5 @@
 """The values that travel with a task arrive, and secrets do not."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from taskmq import TaskState

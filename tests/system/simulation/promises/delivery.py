@@ -1,7 +1,5 @@
 """Every accepted task runs, and runs again only for a reason (model.md §2, §7 and §10)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import pairwise

@@ -4,8 +4,6 @@ The run asks about every unfinished task once the workers have been idle for a w
 own knowledge, or the record of the task that it names, confirms it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

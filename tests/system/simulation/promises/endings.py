@@ -1,7 +1,5 @@
 """Hooks, parents, children, steps and Celery's results agree with the stored record of a task."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from taskmq import TaskInfo, TaskState

@@ -1,7 +1,5 @@
 """A task acts as one with its steps and children, as in ``families.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from taskmq import TaskState

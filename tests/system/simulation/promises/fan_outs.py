@@ -1,7 +1,5 @@
 """Order, holds and fairness of steps, children and scheduled runs (model.md §6 and §13), as in ``fan_outs.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 

@@ -1,7 +1,5 @@
 """The sequence of an order while slices promote or open many tasks (model.md §6 and §13), as in ``floods.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 

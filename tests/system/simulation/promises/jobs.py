@@ -1,7 +1,5 @@
 """One rule holds for the steps and children of a job at every level, as in ``jobs.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from taskmq import TaskInfo, TaskState

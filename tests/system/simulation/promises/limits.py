@@ -1,7 +1,5 @@
 """Guarantee 6: no limit is exceeded, however many workers claim (model.md §8)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.system.simulation.application import MAX_RUNNING, RATE

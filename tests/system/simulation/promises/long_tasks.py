@@ -1,7 +1,5 @@
 """Checkpoints, cursors, sleeps, messages and events (model.md §14)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Which task starts next: ordered partitions, priorities and the shares of queues (model.md §4 to §6 and §10)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import accumulate, permutations
 from math import inf

@@ -1,7 +1,5 @@
 """The life of a worker: it survives every incident of the store, and stops in time and in order."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from math import inf

@@ -1,7 +1,5 @@
 """Apps with an inbox. ``DATABASE+STORE`` has the inbox in another database than the tasks."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """A sandbox converts the rows of the real table, and needs no database for a test that inserts none."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The settings and the table of an inbox, and the errors that say how to correct them."""
 
-from __future__ import annotations
-
 import re
 import select
 import socket

@@ -1,7 +1,5 @@
 """Coercion of cells whose values are easily misread."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import date, datetime
 

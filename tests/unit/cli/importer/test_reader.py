@@ -1,7 +1,5 @@
 """Reading CSV and JSON Lines."""
 
-from __future__ import annotations
-
 import io
 import json
 

@@ -1,7 +1,5 @@
 """Run a generated handler with interruptions."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Long tasks for ``test_long_tasks.py``. Child processes import this module too."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

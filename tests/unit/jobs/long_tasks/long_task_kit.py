@@ -1,7 +1,5 @@
 """Helpers that run, fail and cancel long tasks."""
 
-from __future__ import annotations
-
 import asyncio
 
 from taskmq import (

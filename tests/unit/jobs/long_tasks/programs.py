@@ -14,8 +14,6 @@ slow      Steps behind a semaphore take no longer than they would in sequence.
 value     A step or a topic gives every run the same value, and no post is read twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

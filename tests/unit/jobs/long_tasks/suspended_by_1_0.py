@@ -3,8 +3,6 @@
 To write that file again, run this program with version 1.0.0 on the path, and give it a new file's name.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """An asyncio timeout cannot end the wait of a suspended task, so it fails the task."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A long task learns of a request to cancel from its own writes, long before the next heartbeat."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import App, TaskState

@@ -1,7 +1,5 @@
 """Children: spawning, results, inheritance and cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

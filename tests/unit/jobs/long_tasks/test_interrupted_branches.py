@@ -1,7 +1,5 @@
 """The branches of a coroutine when its handler ends, its worker stops, a sibling fails or a semaphore reorders them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Stored failures, step retries, concurrent waits, the retry budget, and retries by an operator."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

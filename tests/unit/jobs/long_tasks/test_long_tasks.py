@@ -1,7 +1,5 @@
 """Checkpoints, cursors, sleeps and messages as a handler sees them, with simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import dataclass

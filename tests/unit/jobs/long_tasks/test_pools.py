@@ -1,7 +1,5 @@
 """Long tasks on real workers, in every pool."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import threading

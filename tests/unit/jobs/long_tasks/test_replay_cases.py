@@ -1,7 +1,5 @@
 """The replay rule in single situations: failures, unreadable values, operators and children."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass

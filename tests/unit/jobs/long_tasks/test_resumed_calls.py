@@ -1,7 +1,5 @@
 """Timeouts, cancellations and wake-ups of long tasks on a worker."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import closing

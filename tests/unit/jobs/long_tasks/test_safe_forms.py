@@ -1,7 +1,5 @@
 """The timeout of a step, the wait for the first of several things, and the reports of their unsafe counterparts."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import subprocess

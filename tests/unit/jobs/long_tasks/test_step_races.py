@@ -1,7 +1,5 @@
 """Concurrent steps finish in the same order in every run of a handler."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The stored log of a task, and running a delayed task now, through the library and the command line."""
 
-from __future__ import annotations
-
 import json
 import logging
 import uuid

@@ -1,7 +1,5 @@
 """Topics, and the stream of events."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

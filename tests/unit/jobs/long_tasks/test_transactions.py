@@ -1,7 +1,5 @@
 """Checkpoints and messages with ``connection=``, on every SQL store."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, suppress
 

@@ -1,7 +1,5 @@
 """Tasks that an earlier release has suspended continue. Every store holds the same strings."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

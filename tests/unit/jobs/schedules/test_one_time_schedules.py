@@ -1,7 +1,5 @@
 """One-time schedules after their tick."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """A declared schedule continues under the alias of its renamed handler."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

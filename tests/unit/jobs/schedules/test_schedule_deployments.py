@@ -1,7 +1,5 @@
 """Schedules across deployments: blocked runs, changed definitions, declarations with arguments and name conflicts."""
 
-from __future__ import annotations
-
 import functools
 import importlib.util
 import pickle

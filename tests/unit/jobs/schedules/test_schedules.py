@@ -1,7 +1,5 @@
 """Declaring, creating and controlling schedules."""
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

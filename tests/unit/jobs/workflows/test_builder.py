@@ -1,7 +1,5 @@
 """Building steps: invalid uses, their error messages, and that nothing is stored after an error."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime

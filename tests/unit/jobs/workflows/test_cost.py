@@ -1,7 +1,5 @@
 """Workflows add no cost to plain tasks. The tests count operations instead of measuring time."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Workflows that are stored in several pieces, and steps that outlive their workflow."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import suppress
 

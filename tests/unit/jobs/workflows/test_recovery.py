@@ -1,7 +1,5 @@
 """Workflows that are very deep or long, or that a failing Redis Cluster has interrupted."""
 
-from __future__ import annotations
-
 import logging
 import re
 import sys

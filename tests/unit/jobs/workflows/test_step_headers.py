@@ -1,7 +1,5 @@
 """The headers of the steps that a handler returns."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 from taskmq import App, current

@@ -1,7 +1,5 @@
 """A workflow as one unit of work: inheritance, retries of single steps, and progress."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import pytest

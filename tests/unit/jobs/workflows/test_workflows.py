@@ -1,7 +1,5 @@
 """Workflows as users write them, run by workers."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An app for the tests of jobs, without a worker."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import Dead, Retry, current

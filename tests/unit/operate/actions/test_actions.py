@@ -1,7 +1,5 @@
 """Each operator's action has one implementation: no other code above the stores calls its store operation."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

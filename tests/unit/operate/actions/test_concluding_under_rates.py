@@ -1,7 +1,5 @@
 """A task whose steps have finished concludes although no token is left (model.md §8)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """Bulk operations for operators."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Actions on customers and orders do what they report, and ``doctor`` names the mistakes that they cannot prevent."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A call never drops, replaces or cancels another customer's task (model.md §7)."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 

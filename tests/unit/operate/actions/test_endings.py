@@ -1,7 +1,5 @@
 """Hooks, parents, children and steps follow the stored record of a task, on every store and through a server."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import closing
 from contextvars import ContextVar

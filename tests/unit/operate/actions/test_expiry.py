@@ -1,7 +1,5 @@
 """``expires`` lasts until a task's work has begun (model.md §2)."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import Defer, Retry, TaskState, current, outcome

@@ -1,7 +1,5 @@
 """``failed_retention`` keeps failures by every route that accepts ``retention`` (model.md §2)."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

@@ -1,7 +1,5 @@
 """A task acts as one with its steps and children when it is cancelled, purged, expired or retried."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

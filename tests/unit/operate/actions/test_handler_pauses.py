@@ -1,7 +1,5 @@
 """A paused handler starts no task, and its tasks lose nothing and delay no other handler (model.md §8)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

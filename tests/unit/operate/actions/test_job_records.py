@@ -1,7 +1,5 @@
 """The records of a job live together, and its children stop as its steps do (model.md §13)."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import Defer, Retry, TaskState, current, optional

@@ -1,7 +1,5 @@
 """A task that was replaced or cancelled by its key never starts (model.md §7)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

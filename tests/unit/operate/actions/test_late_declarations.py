@@ -1,7 +1,5 @@
 """A task that becomes ready later does not undo the settings that a newer task has declared (model.md §6)."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import App, Partition

@@ -1,7 +1,5 @@
 """A customer's pause and plan cover the queues that are created after them (model.md §6)."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

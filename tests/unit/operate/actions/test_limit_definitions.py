@@ -1,7 +1,5 @@
 """Waiting work follows the current code, and an operator's value stays (model.md §10, promise 5)."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

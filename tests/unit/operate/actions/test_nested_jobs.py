@@ -1,7 +1,5 @@
 """One rule holds for the steps and children of a job, by every route that stops, retries, explains or erases it."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from contextlib import closing

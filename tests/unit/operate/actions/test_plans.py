@@ -1,7 +1,5 @@
 """A customer's plan comes from an operator, its queue or its tasks, in that order (model.md §6)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

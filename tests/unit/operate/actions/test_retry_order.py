@@ -1,7 +1,5 @@
 """Every way to retry many failed tasks keeps the order of an ordered partition, on every store."""
 
-from __future__ import annotations
-
 import uuid
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The remedies of the recipe "A slow customer" reach tasks that are already waiting, and ``why`` names the cause."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections import Counter

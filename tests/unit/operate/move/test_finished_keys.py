@@ -1,7 +1,5 @@
 """A move keeps the idempotency keys of finished tasks."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Checkpoints and messages move with their tasks."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from itertools import pairwise
 from pathlib import Path

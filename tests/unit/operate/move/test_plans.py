@@ -1,7 +1,5 @@
 """``taskmq move`` keeps the plans of queues and customers."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ At the end every task has finished, or ``doctor`` names what blocks it; and once
 finishes. Each program is seeded by its number. ``TASKMQ_EXAMPLES`` sets how many programs run on each store.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

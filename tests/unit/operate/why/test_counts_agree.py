@@ -1,7 +1,5 @@
 """After any history, ``status``, the metrics and the dashboard count what the listings show."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """The checks of ``doctor`` on healthy stores, and on faults that cannot be produced in a real store."""
 
-from __future__ import annotations
-
 import dataclasses
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``why``: the right reason in each situation."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

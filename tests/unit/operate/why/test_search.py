@@ -1,7 +1,5 @@
 """Searching tasks by text and time, and resolving short ids, on every store that lists tasks."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

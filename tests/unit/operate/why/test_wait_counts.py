@@ -1,7 +1,5 @@
 """``status``, the metrics and the dashboard count waits for steps, limits and messages alike."""
 
-from __future__ import annotations
-
 import json
 
 from click.testing import CliRunner

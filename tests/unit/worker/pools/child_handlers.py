@@ -1,7 +1,5 @@
 """Handlers that child processes import and that report over a pipe. Each test imports this module again."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

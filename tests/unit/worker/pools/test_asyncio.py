@@ -1,7 +1,5 @@
 """The asyncio pool, with coroutines that wait, block, are cancelled or manipulate their asyncio task."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

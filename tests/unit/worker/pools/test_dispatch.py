@@ -1,7 +1,5 @@
 """The number of jobs sent to a child process."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq._worker.pools.processes.dispatch import BATCH, room

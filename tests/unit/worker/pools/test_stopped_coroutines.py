@@ -1,7 +1,5 @@
 """Coroutines and async hooks around the death of a child process."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskmq import App, TaskState
