@@ -226,9 +226,7 @@ benchmarks, each described in its docstring."""
 LIMITS = """\
 * `max_running`: claims from such a queue take its lock one at a time.
 * Each queue with a rate or a limit adds to the cost of a claim. So does each queue in a claim that names handlers.
-* PostgreSQL and MariaDB: a claim from thousands of queues reads their rows, and the rows of all queues that were
-  created between them. It inspects every queue while dozens of them hold tasks that are more urgent than the claimed
-  ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
+* SQL stores: a claim from thousands of queues inspects each of them that has tasks.
 * PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
 * MariaDB has no notifications, so an idle worker polls every 40 ms.
 * MariaDB: with `mysql+mysqldb://`, the calls for a customer's task need 30% less CPU time in Python than with PyMySQL.
