@@ -12,6 +12,7 @@ from taskmq._jobs.endings import workflow_purges as purge
 from taskmq._jobs.endings import workflow_recovery as recovery
 from taskmq._jobs.workflows import blockers, builder
 from taskmq._jobs.workflows import runtime as workflow
+from taskmq._jobs.workflows.plan import Plan
 from taskmq._model.durations import Moment
 from taskmq._rules import workflow as policy
 from taskmq._rules.workflow import Ledger, Stage
@@ -154,12 +155,12 @@ def start_stores_steps_of_a_taken_key(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def start_that_broke_off_stays_so(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(builder.Plan, "_complete", lambda plan, store, name, headers: None)
+    patch.setattr(Plan, "_complete", lambda plan, store, name, headers: None)
 
 
 @mutant("steps")
 def step_has_any_number_of_followers(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(builder, "MAX_FOLLOWERS", 10**9)
+    patch.setattr("taskmq._jobs.workflows.plan.MAX_FOLLOWERS", 10**9)
 
 
 # ── steps that cannot run ──

@@ -14,7 +14,7 @@ from redis.exceptions import MovedError
 
 from taskmq import App, ConfigError, IdempotencyConflict, Limit, QueueConfig, TransportError
 from taskmq._handlers.hooks import Hooks
-from taskmq._jobs.workflows.builder import Plan
+from taskmq._jobs.workflows.plan import Plan
 from taskmq._model.durations import Moment
 from taskmq._model.envelope import Envelope, encode
 from taskmq._model.ids import new_id

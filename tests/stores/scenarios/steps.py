@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from taskmq import App, Limit, Retry, ended, failed, optional
 from taskmq._jobs.endings.workflow_recovery import recover_workflows
-from taskmq._jobs.workflows.builder import Plan
+from taskmq._jobs.workflows.plan import Plan
 from taskmq._stores.base import ENQUEUE_BATCH, Claim, Maintain, Settle, Settlement, Store
 from taskmq._worker.execution.executor import Executor
 from taskmq._worker.execution.loop import LoopThread

@@ -234,7 +234,7 @@ class Django(Route):
     shares_store = False
 
     def declare(self, function, options):
-        site, framework = self.site, import_module("taskmq.django.framework")
+        site, framework = self.site, import_module("django.tasks")
         settings = {"url": site.url, "encryption_keys": KEYS, **site.inbox}
         backend = {"BACKEND": "taskmq.django.TaskmqBackend", "QUEUES": [WORK], "OPTIONS": settings}
         site.enter_context(import_module("django.test").override_settings(TASKS={"default": backend}))

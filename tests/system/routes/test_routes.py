@@ -28,7 +28,7 @@ ENTRY_POINTS = {
     "_app/inbox/conversion.py": "Row",
     "_jobs/long_tasks/children.py": "Child",
     "_jobs/long_tasks/child_batches.py": "Child",
-    "_jobs/workflows/builder.py": "Step",
+    "_jobs/workflows/plan.py": "Step",
     "_server/http/enqueueing.py": "Http",
     "_server/http/routes/schedules.py": "Schedule",
     "schedules.py": "Schedule",

@@ -177,10 +177,10 @@ def django(setting: Setting) -> tuple[App, Send]:
     setting.request.getfixturevalue("site")
     from django import VERSION
     from django.conf import settings
+    from django.tasks import task
     from django.test import override_settings
 
     from taskmq.django import get_app
-    from taskmq.django.framework import task
 
     if VERSION[:2] == (6, 0):
         pytest.skip("the decorator of Django 6.0 rejects all options of taskmq")

@@ -16,7 +16,7 @@ from taskmq import App, Limit, Partition
 from taskmq._app.doctor import facts
 from taskmq._handlers.hooks import Hooks
 from taskmq._jobs.schedules.scheduler import decide_due, declare
-from taskmq._jobs.workflows.builder import Plan
+from taskmq._jobs.workflows.plan import Plan
 from taskmq._jobs.workflows.runtime import ROOT
 from taskmq._model.message import Message
 from taskmq._rules.schedule import Definition, Interval

@@ -13,7 +13,7 @@ from taskmq import App, ConfigError
 from taskmq._app.doctor import examine, facts
 from taskmq._config.app_config import Config
 from taskmq._handlers.hooks import Hooks
-from taskmq._jobs.workflows.builder import Plan
+from taskmq._jobs.workflows.plan import Plan
 from taskmq._model.durations import Moment
 from taskmq._model.message import Message
 from taskmq._stores.base import (

@@ -21,9 +21,8 @@ def backend(tasks: Any) -> Callable[..., Any]:
 
     @contextmanager
     def settings(**options: Any) -> Iterator[App]:
+        from django.tasks import task_backends
         from django.test import override_settings
-
-        from taskmq.django.framework import task_backends
 
         chosen = {"BACKEND": "taskmq.django.TaskmqBackend", "QUEUES": ["default", "mail"], "OPTIONS": options}
         with override_settings(TASKS={"default": chosen}), task_backends["default"].app as app:

@@ -7,9 +7,9 @@ from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.contrib.auth.models import User
+from django.tasks import task
 
 from taskmq import Retry
-from taskmq.django.framework import task
 
 
 class Unlucky(Exception):

@@ -70,8 +70,7 @@ def test_a_task_is_a_part_of_the_transaction(
     """In Django's own database a task exists if and only if the transaction commits in which it was enqueued."""
     from django.core.management import call_command
     from django.db import transaction
-
-    from taskmq.django.framework import TaskResultDoesNotExist
+    from django.tasks.exceptions import TaskResultDoesNotExist
 
     alias = database.__name__
     connection = add_database(alias, database(tmp_path))
@@ -282,8 +281,8 @@ def test_a_test_run_leaves_the_database_alone(tasks: Any, backend: Settings) -> 
 
 def test_results_follow_django_task_api(tasks: Any, backend: Settings) -> None:
     from asgiref.sync import async_to_sync
-
-    from taskmq.django.framework import TaskResultDoesNotExist, TaskResultStatus
+    from django.tasks import TaskResultStatus
+    from django.tasks.exceptions import TaskResultDoesNotExist
 
     with backend(url="memory://", retry=Retry(max_attempts=2, base=0.001, jitter=False)) as app:
         lucky = tasks.unlucky_once.enqueue("Ada")
@@ -322,8 +321,7 @@ def test_results_follow_django_task_api(tasks: Any, backend: Settings) -> None:
 
 def test_signals_fire_and_stale_connections_close(tasks: Any, backend: Settings) -> None:
     from django.db import connection
-
-    from taskmq.django.framework import task_enqueued, task_finished, task_started
+    from django.tasks.signals import task_enqueued, task_finished, task_started
 
     seen = []
 
@@ -641,9 +639,9 @@ def test_keys_from_before_the_default_priority_still_match(tasks: Any, backend: 
 
 def test_worker_runs_tasks_that_were_declared_for_another_backend(tasks: Any) -> None:
     """Without QUEUES, the queues that decorators name are valid and served, and others are rejected."""
+    from django.tasks import task_backends
+    from django.tasks.exceptions import InvalidTask
     from django.test import override_settings
-
-    from taskmq.django.framework import InvalidTask, task_backends
 
     bulk = {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": {"url": "memory://"}}
     with override_settings(TASKS={"default": bulk, "bulk": bulk}), task_backends["bulk"].app as app:
@@ -660,7 +658,8 @@ def test_worker_runs_tasks_that_were_declared_for_another_backend(tasks: Any) ->
 @GROUP
 @pytest.mark.parametrize("state", [False, True])
 def test_context_and_signals_on_rabbitmq(tasks: Any, backend: Settings, tmp_path: Path, state: bool) -> None:
-    from taskmq.django.framework import task_finished
+    from django.tasks.signals import task_finished
+
     from tests.support.signals import Record
 
     finished = Record[Any]()

@@ -61,7 +61,8 @@ import os
 from typing import Annotated
 from taskmq import Encrypted, Retry
 from taskmq.django import get_app
-from taskmq.django.framework import task, task_finished
+from django.tasks import task
+from django.tasks.signals import task_finished
 
 once = Retry(max_attempts=1)
 

@@ -26,7 +26,7 @@ del sys.modules["psycopg"]
 django.setup()
 
 from django.db import connection, transaction
-from taskmq.django.framework import task_backends
+from django.tasks import task_backends
 
 app = task_backends["default"].app
 send = app.ref("send")

@@ -58,7 +58,7 @@ from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProces
 import taskmq.sentry, taskmq.trace
 from taskmq import Encrypted, Retry
 from taskmq.django import get_app
-from taskmq.django.framework import task
+from django.tasks import task
 
 once = Retry(max_attempts=1)
 

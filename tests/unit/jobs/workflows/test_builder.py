@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, InvalidArgument, PayloadTooLarge, ended, failed, optional
-from taskmq._jobs.workflows.builder import MAX_FOLLOWERS
+from taskmq._jobs.workflows.plan import MAX_FOLLOWERS
 
 
 class Shop:
@@ -148,6 +148,6 @@ def test_a_start_that_failed_may_be_tried_again() -> None:
 
 
 def test_too_many_steps_are_refused(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("taskmq._jobs.workflows.builder.MAX_STEPS", 3)
+    monkeypatch.setattr("taskmq._jobs.workflows.plan.MAX_STEPS", 3)
     with pytest.raises(InvalidArgument, match="at most 3 steps, not 4"):
         shop.app.start([shop.fetch.step(n) for n in range(4)])

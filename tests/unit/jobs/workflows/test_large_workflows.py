@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from taskmq import TaskState, optional
-from taskmq._jobs.workflows import builder as _workflow_builder
+from taskmq._jobs.workflows import plan as plan_module
 from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.outcome import Ack, Dead
 from tests.stores.factories import STORES
@@ -40,7 +40,7 @@ SHAPES = [fan_out, fan_out_with_final_step, chains_in_one_order]
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize(("route", "piece_size"), [("start", 3), ("start", 1000), ("return", 3)])
 def test_steps_enter_their_order_in_sequence(shop, shape, route, piece_size, monkeypatch):
-    monkeypatch.setattr(_workflow_builder, "ENQUEUE_BATCH", piece_size)
+    monkeypatch.setattr(plan_module, "ENQUEUE_BATCH", piece_size)
     sync = shop.app.task(name="sync", queue="q")(lambda: shape(shop))
     handle = shop.app.start(shape(shop)) if route == "start" else sync.enqueue()
     shop.work()
@@ -49,7 +49,7 @@ def test_steps_enter_their_order_in_sequence(shop, shape, route, piece_size, mon
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_start_that_is_interrupted_at_any_call_is_completed_in_sequence(shop, shape, monkeypatch):
-    monkeypatch.setattr(_workflow_builder, "ENQUEUE_BATCH", 3)
+    monkeypatch.setattr(plan_module, "ENQUEUE_BATCH", 3)
     for allowed_calls in itertools.count(1):
         calls, handle = iter(range(allowed_calls)), None
 
@@ -62,8 +62,8 @@ def test_start_that_is_interrupted_at_any_call_is_completed_in_sequence(shop, sh
             return call
 
         with monkeypatch.context() as patch, suppress(InterruptedError):
-            patch.setattr(_workflow_builder, "store_piece", interrupted(_workflow_builder.store_piece))
-            patch.setattr(_workflow_builder.Plan, "_release", interrupted(_workflow_builder.Plan._release))
+            patch.setattr(plan_module, "store_piece", interrupted(plan_module.store_piece))
+            patch.setattr(plan_module.Plan, "_release", interrupted(plan_module.Plan._release))
             handle = shop.app.start(shape(shop), key=f"call-{allowed_calls}")
         shop.work()
         shop.recover_workflows()
