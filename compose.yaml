@@ -9,9 +9,9 @@ x-taskmq: &taskmq
 
 services:
   db:
-    image: docker.io/library/postgres:17
+    image: docker.io/library/postgres:18
     environment: {POSTGRES_USER: taskmq, POSTGRES_PASSWORD: taskmq}
-    volumes: ["db:/var/lib/postgresql/data"]
+    volumes: ["db:/var/lib/postgresql"]
     healthcheck: {test: [CMD, pg_isready, -U, taskmq], interval: 2s}
 
   migrate:

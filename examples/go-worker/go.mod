@@ -1,5 +1,5 @@
 module taskmq-go-worker
 
-go 1.19
+go 1.26
 
-require github.com/gorilla/websocket v1.5.0
+require github.com/gorilla/websocket v1.5.3

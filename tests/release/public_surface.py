@@ -44,12 +44,17 @@ def describe() -> list[str]:
 
 
 def _python() -> Iterator[str]:
+    return (f"python {name}{_signature(value)}" for name, value in public_objects())
+
+
+def public_objects() -> Iterator[tuple[str, object]]:
+    """Yield each public name of the package and of its classes, with its value."""
     described = set()
     for path in public_modules():
         module = import_module(path)
         for name in getattr(module, "__all__", None) or [name for name in vars(module) if _defined_in(module, name)]:
             value = getattr(module, name)
-            yield f"python {path}.{name}{_signature(value)}"
+            yield f"{path}.{name}", value
             if getattr(value, "__name__", name) != name:
                 continue  # an alias, whose members are listed under the original name
             if inspect.isclass(value) and value.__module__.startswith("taskmq") and value not in described:
@@ -57,7 +62,7 @@ def _python() -> Iterator[str]:
                 for member in _members(value):
                     # The fields of Django's task class depend on the version of Django.
                     attribute = None if member == "task_class" else inspect.getattr_static(value, member, None)
-                    yield f"python {path}.{name}.{member}{_signature(attribute)}"
+                    yield f"{path}.{name}.{member}", attribute
 
 
 def _defined_in(module, name: str) -> bool:

@@ -1,13 +1,12 @@
 """Test sizes and samples.
 
-``make test`` always runs the same tests: a fixed sample of the files in ``CORE_FILES``, without their extended tests.
-``make test-extended`` runs a sample of the rest that the commit chooses, so that successive commits run every case.
-``make test-all`` sets TASKMQ_TEST_ALL and runs everything.
+``make test`` runs a sample of the files in ``CORE_FILES``, without their extended tests, and ``make test-extended`` a
+sample of the rest. Both samples are fixed, so that only a change can make a commit fail. ``make test-all`` sets
+TASKMQ_TEST_ALL and runs everything, as CI does each night.
 """
 
 import os
 import re
-import subprocess
 import zlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -15,18 +14,9 @@ from random import Random
 
 import pytest
 
-
-def _current_commit() -> str:
-    try:
-        command = ["git", "rev-parse", "--short=8", "HEAD"]
-        return subprocess.check_output(command, cwd=Path(__file__).parent, stderr=subprocess.DEVNULL, text=True).strip()
-    except OSError, subprocess.CalledProcessError:  # not a checkout
-        return "0"
-
-
 TEST_ALL = bool(os.environ.get("TASKMQ_TEST_ALL"))
-SAMPLE = os.environ["TEST_SAMPLE"] = os.environ.get("TEST_SAMPLE") or _current_commit()
-"""The seed of the extended run's samples. All processes of a test run inherit it."""
+SAMPLE = os.environ.get("TEST_SAMPLE", "extended")
+"""The seed of the extended run's samples."""
 CORE_SAMPLE = "core"
 """The seed of the samples of ``make test``."""
 
@@ -73,7 +63,7 @@ def size[T](small: T, large: T) -> T:
 
 
 def sample[T](name: str, population: Sequence[T], count: int) -> Sequence[T]:
-    """Return this commit's sample of a population, or everything under ``make test-all``."""
+    """Return a sample of a population, or everything under ``make test-all``."""
     return size(Random(f"{SAMPLE} {name}").sample(population, count), population)
 
 

@@ -1,6 +1,8 @@
 """The package's import graph."""
 
 import re
+import subprocess
+import sys
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -20,3 +22,13 @@ def test_modules_have_no_import_cycles() -> None:
 def test_no_module_imports_a_test_file():
     pattern = re.compile(r"^ *from tests[\w.]*(\.| import )test_", re.MULTILINE)
     assert [path for path in Path(__file__).parents[2].rglob("*.py") if pattern.search(path.read_text("utf-8"))] == []
+
+
+def test_app_with_one_handler_loads_at_most_130_modules():
+    code = """if True:
+        import sys, taskmq
+        @taskmq.App("memory://").task
+        def send(to: str) -> None: ...
+        print(sum(name.partition(".")[0] == "taskmq" for name in sys.modules))
+    """
+    assert int(subprocess.check_output([sys.executable, "-c", code])) <= 130

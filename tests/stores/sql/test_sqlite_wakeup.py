@@ -100,13 +100,14 @@ def test_missed_notification_falls_back_to_polling(file: File, monkeypatch: pyte
     """A commit that appears without a notification makes this wait and all later ones poll."""
 
     def silent(self: InotifySleeper, timeout: float, *, ignore_writes: bool = False) -> tuple[bool, bool]:
-        self._watcher.wait(timeout, ignore_writes=True)
+        writer.execute("INSERT INTO flag VALUES(1)")
         return False, False
 
     monkeypatch.setattr(InotifySleeper, "sleep", silent)
-    monkeypatch.setattr(wakeup, "QUIET_POLL", 0.01)
     waiter = Wakeup()
-    assert while_waiting(file, waiter, lambda writer: writer.execute("INSERT INTO flag VALUES(1)"))
+    with file.connection() as writer:
+        writer.execute("SELECT 1 FROM flag").fetchall()
+        assert file.wait(waiter)
     assert not waiter._trusted
     with file.connection() as connection:
         assert isinstance(waiter._sleeper(connection), PollingSleeper)

@@ -7,8 +7,6 @@ from pathlib import Path
 
 import pytest
 
-import taskmq.testing.every_test  # noqa: F401  # runs in this process use its modules; else each would import its own
-
 pytest_plugins = ["pytester"]
 
 ROOT = Path(__file__).parents[3]
@@ -131,7 +129,7 @@ def test_setting_isolates_tests_without_fixture(pytester: pytest.Pytester) -> No
         """,
     )
     pytester.makeini("[pytest]\ntaskmq_app = shop:app\npythonpath = .")
-    pytester.runpytest_inprocess("-Werror").assert_outcomes(passed=2)
+    pytester.runpytest_subprocess("-Werror").assert_outcomes(passed=2)
     assert not (pytester.path / "own.db").exists()
 
 
@@ -152,6 +150,6 @@ def test_an_app_can_be_chosen_by_a_fixture(pytester: pytest.Pytester) -> None:
         test_nameless="def test_it(taskmq_sandbox): ...",
     )
     pytester.makeini("[pytest]\npythonpath = .")
-    result = pytester.runpytest_inprocess("-Werror")
+    result = pytester.runpytest_subprocess("-Werror")
     result.assert_outcomes(passed=1, errors=1)
     result.stdout.fnmatch_lines(['*set taskmq_app = "module:name"*'])
