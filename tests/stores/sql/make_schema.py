@@ -1,20 +1,19 @@
-"""``make schema``: write the SQL files that create a database, one for each engine and ``tables.py``.
-
-Each paragraph of a file creates one table and is idempotent.
-"""
+"""``make schema``: write the ``schema.sql`` of each ``tables.py``, in the format of ``schema/scripts.py``."""
 
 import importlib
-from collections.abc import Iterator
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from sqlalchemy import Dialect, ExecutableDDLElement, Index, Table
+from sqlalchemy import Dialect, Index, Table
 from sqlalchemy.dialects import mysql, postgresql, sqlite
 from sqlalchemy.dialects.sqlite.base import SQLiteTypeCompiler
-from sqlalchemy.schema import CreateIndex, CreateSequence, CreateTable, SetColumnComment, SetTableComment
+from sqlalchemy.schema import CreateIndex, CreateSequence, CreateTable
 
 import taskmq
+from taskmq._stores.sql.schema.scripts import translate_column
 from tests.stores.sql.tables import ENGINES
 
 PACKAGE = Path(taskmq.__file__).parent
@@ -27,28 +26,72 @@ HEAD = "-- Written by `make schema` from {}.py, which says more about the tables
 
 
 def files(module: ModuleType) -> dict[Path, str]:
-    """Return the paths and contents of the SQL files for a module's tables."""
-    return {MODULES[module.__name__] / f"{engine}.sql": _script(engine, module) for engine in ENGINES}
-
-
-def _script(engine: str, module: ModuleType) -> str:
+    """Return the path and the content of the SQL file for a module's tables."""
     paragraphs = [HEAD.format(module.__name__.replace(".", "/"))]
-    if engine == "postgresql":
-        sequences = (CreateSequence(sequence, if_not_exists=True) for sequence in getattr(module, "SEQUENCES", ()))
-        paragraphs += [f"{element.compile(dialect=POSTGRESQL)};" for element in sequences]
-    for table in module.metadata.tables.values():
-        if engine in table.info.get("engines", ENGINES):
-            paragraphs.append(";\n".join(_STATEMENTS[engine](table)) + ";")
-    return "\n\n".join(paragraphs) + "\n"
+    sequences = (CreateSequence(sequence, if_not_exists=True) for sequence in getattr(module, "SEQUENCES", ()))
+    paragraphs += [f"/* postgresql */ {element.compile(dialect=POSTGRESQL)};" for element in sequences]
+    paragraphs += ["\n".join(_paragraph(table)) for table in module.metadata.tables.values()]
+    return {MODULES[module.__name__] / "schema.sql": "\n\n".join(paragraphs) + "\n"}
 
 
-def _table(table: Table, dialect: Dialect) -> str:
+def _paragraph(table: Table) -> Iterator[str]:
+    """Yield the lines of a table. A definition that several engines share has one line."""
+    engines = [engine for engine in ENGINES if engine in table.info.get("engines", ENGINES)]
+    definitions = {engine: _definitions(table, engine) for engine in engines}
+    portable_columns = {text.split()[0]: text for text in _definitions(table, "postgresql")}
+    for text in _definitions(table, "mysql"):
+        if " COLLATE " in text:
+            portable_columns[text.split()[0]] = text.replace(" MEDIUMTEXT", " TEXT")
+    for engine, texts in definitions.items():
+        for position, text in enumerate(texts):
+            portable_text = portable_columns.get(text.split()[0], text)
+            texts[position] = portable_text if translate_column(portable_text, engine) == text else text
+    yield f"{_prefix(engines, ENGINES)}CREATE TABLE IF NOT EXISTS {table.name} (  -- {table.comment}"
+    for prefix, text in _merge(definitions):
+        column = table.columns.get(text.split()[0])
+        yield f"    {prefix}{text}," + (f"  -- {column.comment}" if column is not None and column.comment else "")
+    yield " ".join([")", *_compile(table, "sqlite").rpartition(")")[2].split()]) + ";"
+    for prefix, text in _merge({engine: _statements(table, engine) for engine in engines}):
+        yield f"{prefix}{text};"
+
+
+def _prefix(engines: Sequence[str], all_engines: Collection[str]) -> str:
+    return "" if len(engines) == len(all_engines) else f"/* {' '.join(engines)} */ "
+
+
+def _merge(lines_by_engine: Mapping[str, Sequence[str]]) -> Iterator[tuple[str, str]]:
+    """Yield each line once, with the prefix of its engines, in an order that agrees with that of each engine."""
+    merged_lines: list[str] = []
+    for lines in lines_by_engine.values():
+        position = len(merged_lines)
+        for line in reversed(lines):
+            if line in merged_lines:
+                position = merged_lines.index(line)
+            else:
+                merged_lines.insert(position, line)
+    for line in merged_lines:
+        yield _prefix([engine for engine, lines in lines_by_engine.items() if line in lines], lines_by_engine), line
+
+
+def _compile(table: Table, engine: str) -> str:
     create = CreateTable(table, if_not_exists=True)
-    create.columns = [
-        column for column in create.columns if dialect.name in column.element.info.get("engines", ENGINES)
-    ]
-    ddl = str(create.compile(dialect=dialect)).strip()
-    return ddl.replace(", \n", ",\n").replace("\t", "    ").replace("\n)\n ", "\n) ").replace(",\n STRICT", ", STRICT")
+    create.columns = [column for column in create.columns if engine in column.element.info.get("engines", ENGINES)]
+    return str(create.compile(dialect=DIALECTS[engine])).strip()
+
+
+def _definitions(table: Table, engine: str) -> list[str]:
+    """Return the columns and constraints of a table without their comments, and on MySQL its indexes."""
+    texts = [line.strip().removesuffix(",") for line in _compile(table, engine).splitlines() if line.startswith("\t")]
+    return _for_mysql(table, texts) if engine == "mysql" else texts
+
+
+def _statements(table: Table, engine: str) -> list[str]:
+    """Return the statements that follow the creation of a table."""
+    indexes = () if engine == "mysql" else _indexes(table, engine)
+    statements = [str(CreateIndex(index, if_not_exists=True).compile(dialect=DIALECTS[engine])) for index in indexes]
+    if engine == "postgresql" and table.name in STORAGE:
+        statements.append(f"ALTER TABLE {table.name} SET ({STORAGE[table.name]})")
+    return statements
 
 
 def _indexes(table: Table, engine: str) -> list[Index]:
@@ -79,17 +122,6 @@ class _StrictTypes(SQLiteTypeCompiler):
 SQLITE = sqlite.dialect()
 SQLITE.type_compiler_instance = _StrictTypes(SQLITE)
 
-
-def _sqlite(table: Table) -> Iterator[str]:
-    """Yield a table's DDL with SQL comments, which SQLite stores and ``.schema`` shows."""
-    first, *lines = _table(table, SQLITE).split("\n")
-    for position, column in enumerate(table.columns):
-        lines[position] += f"  -- {column.comment}" if column.comment else ""
-    yield "\n".join([f"-- {table.comment}", first, *lines])
-    for index in _indexes(table, "sqlite"):
-        yield str(CreateIndex(index, if_not_exists=True).compile(dialect=SQLITE))
-
-
 # ── PostgreSQL ──
 
 POSTGRESQL: Dialect = postgresql.dialect()  # type: ignore[no-untyped-call]
@@ -107,18 +139,6 @@ STORAGE = {
     f"autovacuum_analyze_scale_factor=0.2, {_HOT}",
     "taskmq_history": "autovacuum_vacuum_scale_factor=0.02",
 }
-
-
-def _postgresql(table: Table) -> Iterator[str]:
-    yield _table(table, POSTGRESQL)
-    elements: list[ExecutableDDLElement] = [SetTableComment(table)]
-    elements += [SetColumnComment(column) for column in table.columns if column.comment]
-    elements += [CreateIndex(index, if_not_exists=True) for index in _indexes(table, "postgresql")]
-    for element in elements:
-        yield str(element.compile(dialect=POSTGRESQL))
-    if table.name in STORAGE:
-        yield f"ALTER TABLE {table.name} SET ({STORAGE[table.name]})"
-
 
 # ── MySQL and MariaDB ──
 
@@ -161,22 +181,17 @@ INDEXES = {
 """MySQL has no partial indexes, so these include the state column. Other tables use the indexes in ``tables.py``."""
 
 
-def _mysql(table: Table) -> Iterator[str]:
-    """Yield a table's DDL. Strings compare as bytes without padding, so ``A``, ``a`` and ``a `` are distinct.
-
-    MySQL and MariaDB name that collation differently, so the file has a placeholder for it.
-    """
-    text = _table(table, MYSQL).replace(" TEXT", " MEDIUMTEXT")
+def _for_mysql(table: Table, definitions: list[str]) -> list[str]:
+    """Add the indexes, and write the attributes of each column in the order of the other engines."""
+    texts = [re.sub(r" COMMENT '([^']|'')*'", "", text).replace(" TEXT", " MEDIUMTEXT") for text in definitions]
+    texts = [re.sub(r"( NOT NULL)( DEFAULT \S+)", r"\2\1", text) for text in texts]
     if table.name == "taskmq_tasks":  # seq values come from taskmq_seqs
-        text = text.replace(" AUTO_INCREMENT", "")
-    columns, close, comment = text.rpartition("\n)")
+        texts = [text.replace(" AUTO_INCREMENT", "") for text in texts]
     default_indexes = [f"INDEX {index.name} ({', '.join(index.columns.keys())})" for index in _indexes(table, "mysql")]
-    indexes = "".join(f",\n    {index}" for index in INDEXES.get(table.name, default_indexes))
-    end = "ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation}"
-    yield f"{columns}{indexes}{close} {comment} {end}"
+    return [*texts, *INDEXES.get(table.name, default_indexes)]
 
 
-_STATEMENTS = {"sqlite": _sqlite, "postgresql": _postgresql, "mysql": _mysql}
+DIALECTS = {"sqlite": SQLITE, "postgresql": POSTGRESQL, "mysql": MYSQL}
 
 if __name__ == "__main__":
     for name in MODULES:
