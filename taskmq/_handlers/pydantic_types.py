@@ -70,7 +70,7 @@ def _has_decimal(annotation: Any, *, in_classes: bool = True) -> bool:
 
 
 def needs_json_text(kind: Any) -> bool:
-    """Return whether msgspec's hook cannot build a class of pydantic, because it gets floats or checks the class."""
+    """Return whether msgspec 0.23 cannot build a class of pydantic: its hook gets floats, and checks the class."""
     return is_pydantic(kind) and (not hasattr(kind, "model_fields") or _has_decimal(kind))
 
 
