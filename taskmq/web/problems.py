@@ -1,6 +1,5 @@
 """The overview's list of problems: doctor's findings, failed workflows, large backlogs and full limits."""
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -98,7 +97,7 @@ def _finding_problem(context: PageContext, finding: Finding) -> Problem:
         problem = problem._replace(link=("See the queue", context.url(queue_path(queue))))
     if reports_hold(finding):
         preview = "Restart all stopped orders…", context.url("/bulk/retry", held=True)
-        return problem._replace(text=re.sub(r"(?<=\d orders) \(.*\)(?= of queue)", "", finding.text), preview=preview)
+        return problem._replace(text=finding._short_text or finding.text, preview=preview)
     if check == "paused" and queue is not None:
         return problem._replace(button=Button("resume_queue", "Resume queue", {"queue": queue}))
     if check == "dead-letters" and queue is not None:  # doctor also counts the workflows of failed steps

@@ -13,7 +13,7 @@ let live = false; // stays true while the store is unreachable and the page show
 // An edited setting keeps both its input and the value that its user has seen. Any other follows the store.
 function morph(old, fresh) {
   const [seen, input] = old.hasAttribute("data-setting") ? old.querySelectorAll("input, select") : [];
-  if (input && input.value.trim() !== seen.value) return;
+  if (input && input.value.trim() !== (seen.value.startsWith("#") ? "" : seen.value)) return;
   for (const { name } of [...old.attributes]) {
     if (!fresh.hasAttribute(name) && !(name === "open" && old.tagName === "DETAILS")) old.removeAttribute(name);
   }

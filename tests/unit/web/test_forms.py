@@ -45,6 +45,24 @@ def test_colleague_s_changes_survive_errors_and_conflicts(app, url, action, firs
     assert stored() == (5, 7)
 
 
+def test_colleague_s_change_of_a_value_that_differs_by_queue_is_a_conflict(app):
+    app.ref("send", queue="other", partition="acme").enqueue()
+    app.customer("acme", queue="mail").configure(weight=2)
+
+    def weights():
+        return [info.weight for info in app.customer("acme").info()]
+
+    with opened(app) as visitor:
+        fields = form_of(visitor.get("/partitions?code=acme"), "configure_partition")
+        app.customer("acme", queue="mail").configure(weight=7)
+        assert visitor.post("/do/configure_partition", **fields | {"max_running": "3"}).status == 303
+        page = visitor.post("/do/configure_partition", **fields | {"weight": "5"})
+        assert (page.status, weights()) == (409, [7, 1])
+        assert "it differed by queue, and now differs by queue" in text(page)
+        assert visitor.post("/do/configure_partition", **form_of(page, "configure_partition")).status == 303
+    assert weights() == [5, 5]
+
+
 def test_plan_for_all_queues_includes_those_without_the_customer_s_tasks(app):
     app.queue("mail").configure(partition_max_running=2)
     app.ref("send", queue="other").enqueue()

@@ -9,7 +9,7 @@ from taskmq import App, Limit
 from taskmq._jobs.workflows.runtime import ROOT
 from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.outcome import Ack, Dead
-from taskmq.web.pages import workflows
+from taskmq.web.pages import partitions, workflows
 from taskmq.web.snapshot import Snapshot, stopped_partitions_badge
 from tests.support.servers import RedisServer
 from tests.support.waiting import until
@@ -43,23 +43,30 @@ def test_cancelled_step_is_not_done(app):
         assert all(" 0 of 3 " in text(visitor.get(url)) for url in ("/workflows", f"/workflows/{root.id}"))
 
 
-def test_count_of_a_sampled_workflow_says_that_it_includes_cancelled_steps(app, monkeypatch):
+def test_steps_whose_outcomes_were_not_read_count_as_finished_and_not_as_done(app, monkeypatch):
     monkeypatch.setattr(workflows, "MAX_PAGE_SIZE", 2)
     root = app.start([app.ref("send").step(number) for number in range(5)])
     end(app, "default", Ack(), 1)
     with opened(app) as visitor:
         page = text(visitor.get("/workflows"))
         assert " 1 of 5 " in page
-        assert "includes any cancelled" not in page
+        assert " of 5 finished" not in page
         app.handle([*root.steps()][-1].id).cancel()
-        assert " 2 of 5 (includes any cancelled) " in text(visitor.get("/workflows"))
+        assert " 2 of 5 finished " in text(visitor.get("/workflows"))
         assert " 1 of 5 Enqueued " in text(visitor.get(f"/workflows/{root.id}"))
 
 
-def test_search_says_that_it_omits_the_results_of_steps(app):
-    app.start(app.ref("send").step(app.ref("send").step("a@example.com")))
+def test_search_finds_the_steps_that_receive_the_text_from_a_matching_step(app):
+    send = app.task(name="send")(lambda to=None, password=None: to)
+    first = send.step("a@example.com")
+    root = app.start([send.step(send.step(to=first)), send.step(password=first), send.step(send.step("b"))])
+    with app.worker(concurrency=1) as running_worker:
+        running_worker.drain()
     with opened(app) as visitor:
-        assert "nor arguments that are the results of steps" in text(visitor.get("/tasks?q=a@example.com"))
+        page = visitor.get("/tasks?q=a@example.com")
+    listed_steps = [step for step in root.steps() if f"/tasks/{step.id}" in links(page)]
+    assert [(len(step.args), *step.kwargs) for step in listed_steps] == [(1,), (0, "to"), (1,)]
+    assert "found only after an earlier step that matches" in text(page)
 
 
 @on_each_store
@@ -121,10 +128,12 @@ def test_pages_say_that_a_queue_s_only_worker_is_silent(app, monkeypatch):
     monkeypatch.setattr(Snapshot, "read", lambda store: replace(snapshot, at=snapshot.at + 20_000_000))
     with opened(app) as visitor:
         assert all("of queue default has reported for" in text(visitor.get(url)) for url in urls)
+        assert "Its workers have stopped reporting." in text(visitor.get("/queues/default"))
+        assert "no worker is running" in text(visitor.get("/"))
 
 
 def test_task_s_explanation_does_not_count_a_silent_worker(app, monkeypatch):
-    url = f"/tasks/{app.ref('send').enqueue().id}"
+    url = f"/tasks/{app.ref('send', partition='acme').enqueue().id}"
     with opened(app) as visitor:
         assert "1 worker subscribes" in text(visitor.get(url))
         silent_workers = [replace(info, seen_at=info.seen_at - 20_000_000) for info in app.store.workers()]
@@ -132,6 +141,10 @@ def test_task_s_explanation_does_not_count_a_silent_worker(app, monkeypatch):
         page = text(visitor.get(url))
     assert "no worker of its queue has reported for" in page.lower()
     assert "worker subscribes" not in page
+    with opened(app) as visitor:
+        customer_page = text(visitor.get("/partitions?code=acme"))
+    assert "Workers are silent: no worker of its queue has reported for" in customer_page
+    assert "for its turn" not in page + customer_page
 
 
 def test_overview_lists_each_pause_and_customer_once(app):
@@ -187,7 +200,7 @@ def test_orders_of_customers_fill_no_further_pages(app):
     app.enqueue_many(app.ref("send", partition=f"c{n % 3}", ordered_by=f"o{n}").message() for n in range(500))
     app.ref("send", ordered_by="separate").enqueue()
     with opened(app) as visitor:
-        page = visitor.get(next(link for link in links(visitor.get("/partitions")) if "from=" in link))
+        page = visitor.get("/partitions")
     assert "!separate" in text(page).partition("Next in turn")[0]
     assert not any("from=" in link for link in links(page))
 
@@ -215,3 +228,42 @@ def test_bulk_retry_and_overview_recover_after_an_outage():
         ((action, fields),) = forms(page)
         assert "Retried 5 tasks; none are left" in text(finish(visitor, visitor.post(action, **fields)))
     server.stop()
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_customers_offer_a_further_page_only_if_it_has_rows(app, is_paused):
+    for number in range(partitions.PAGE_SIZE + 1):
+        if number == partitions.PAGE_SIZE:
+            with opened(app) as visitor:
+                assert not re.search("from=|after=|turn=", " ".join(links(visitor.get("/partitions"))))
+        app.ref("send", partition=f"c{number:02}").enqueue()
+        if is_paused:
+            app.customer(f"c{number:02}").pause()
+    with opened(app) as visitor:
+        further_links = [link for link in links(visitor.get("/partitions")) if re.search("from=|after=|turn=", link)]
+        assert len(further_links) == 2
+        assert all("c50" in text(visitor.get(link)) for link in further_links)
+
+
+def test_overview_names_the_other_queues_of_a_customer(app):
+    for queue in ("default", "mail"):
+        app.ref("send", queue=queue, partition="acme").enqueue()
+    with opened(app) as visitor:
+        assert re.search(r"default \(also waits in mail\)|mail \(also waits in default\)", text(visitor.get("/")))
+
+
+def test_held_parameter_is_a_boolean(app):
+    app.ref("send").enqueue()
+    end(app, "default", Dead("failed", "Error"), 1)
+    with opened(app) as visitor:
+        assert "Retry 1 task of default" in text(visitor.get("/bulk/retry?queue=default&held=0"))
+        assert "Retry 0 tasks of stopped orders" in text(visitor.get("/bulk/retry?queue=default&held=1"))
+        assert [visitor.get(f"/bulk/retry?held={value}").status for value in ("0", "perhaps")] == [400, 400]
+
+
+def test_overview_counts_the_held_orders_that_doctor_names(app):
+    app.enqueue_many(app.ref("send", ordered_by=f"o{number} (x)").message() for number in (0, 1, 0, 1))
+    end(app, "default", Dead("failed", "Error"), 2)
+    assert any(finding.text.startswith("2 orders (!o0 (x), !o1 (x)) of queue") for finding in app.doctor())
+    with opened(app) as visitor:
+        assert "2 orders of queue default are stopped at a failed task" in text(visitor.get("/"))
