@@ -1,11 +1,12 @@
 """The budget of a customer's plan, and what waiting costs under a plan (model.md §6), on every complete store."""
 
+import time
 from contextlib import closing
 
 import pytest
 
 from taskmq import App, Budget, ConfigError, InvalidArgument, Limit, QueueConfig
-from taskmq._stores.base import Claim, Settle, Settlement, WorkerInfo
+from taskmq._stores.base import MAX_PAGE_SIZE, Claim, Settle, Settlement, WorkerInfo
 from taskmq._stores.common.inheritance import finish_inheritance
 from taskmq.outcome import Ack, Defer, Retry, Yield
 from taskmq.testing.clock import FakeClock
@@ -198,6 +199,25 @@ def test_budget_is_rejected_while_a_worker_would_ignore_it(service):
         service.plan(partition_budget="2000/d")
     assert [finding.level for finding in service.app.doctor() if "budgets" in finding.text] == ["error"]
     assert service.app.customer("acme").configure(rate="1/s", budget=None) == ["default"]
+
+
+@pytest.mark.simulated
+def test_workers_and_doctor_report_an_old_worker_only_while_a_customer_has_a_budget(caplog):
+    details = {"host": "h", "pid": 1, "queues": ["mail"], "pool": "solo", "concurrency": 1, "started_at": 0}
+    old_worker = WorkerInfo(id="old", version="2.0.0", **details)
+    with App("memory://") as app:
+        app.task(name="call")(lambda: None)
+        app.enqueue_many(app.ref("send", queue="mail", partition=f"c{n}").message() for n in range(MAX_PAGE_SIZE))
+        app.store.heartbeat(old_worker, 3600 * SECOND)
+        with app.worker(queues=["default"]):
+            time.sleep(70)
+            assert "budgets" not in caplog.text
+            app.store.forget("old")
+            app.customer("last", queue="mail").configure(budget="1/d")
+            app.store.heartbeat(old_worker, 3600 * SECOND)
+            time.sleep(60)
+        assert [record.levelname for record in caplog.records if "ignores the budgets" in record.message] == ["ERROR"]
+        assert [finding.level for finding in app.doctor() if "budgets" in finding.text] == ["error"]
 
 
 @pytest.mark.parametrize("budget", ["many", "0/d", "-5/d", "100/y", 100])
