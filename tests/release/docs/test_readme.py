@@ -36,6 +36,15 @@ def test_the_code_works_when_pasted(shop: Path) -> None:
     assert [ran.stdout] == re.findall(r"```text\n(.*?)```", README, re.DOTALL)
 
 
+def test_why_prints_what_the_page_shows(shop: Path) -> None:
+    assert run(shop, "shop.py").returncode == 0
+    lines = re.findall(r"```console\n(.*?)```", README, re.DOTALL)[0].splitlines()
+    script = "\n".join(line.removeprefix("$ ") for line in lines if line.startswith("$ "))
+    function = f'taskmq() {{ PYTHONPATH={ROOT} {sys.executable} -m taskmq "$@"; }}'
+    output = subprocess.check_output(["bash", "-ec", f"{function}\n{script}"], cwd=shop, env={}, text=True)
+    assert output.splitlines()[-2:] == [line for line in lines if not line.startswith("$ ")]
+
+
 def test_the_make_targets_exist() -> None:
     targets = re.findall(r"^    make (\w+)", README, re.MULTILINE)
     makefile = (ROOT / "Makefile").read_text()
@@ -54,6 +63,6 @@ def test_figures_are_the_published_ones() -> None:
     cells = read_cells(results, "Highest rates") + read_cells(results, "Floods")
     values = {(cell.row, cell.column): cell.value for cell in cells}
     rate = values["plain tasks: highest throughput", "Redis"]
-    wait = values["existing backlog: longest wait", "PostgreSQL"]
+    wait = max(value for (row, column), value in values.items() if "longest wait" in row and column == "PostgreSQL")
     assert f"about {round(rate, -2):,.0f} tasks a second" in README
-    assert f"at most {math.ceil(wait * 100) * 10} ms" in README
+    assert f"under {math.ceil(wait * 10) / 10} s" in README
