@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from taskmq._server.claims.scheduler import Accepted, Action, ClaimPool, Empty, SendTasks, Start
+from taskmq._server.claims.actions import Accepted, Action, Empty, SendTasks, Start
+from taskmq._server.claims.scheduler import ClaimPool
 
 STATEMENT = 0.01
 

@@ -9,16 +9,8 @@ from typing import Any
 
 import pytest
 
-from taskmq._server.claims.scheduler import (
-    Accepted,
-    Cancelled,
-    ClaimPool,
-    Empty,
-    Error,
-    Release,
-    SendTasks,
-    Start,
-)
+from taskmq._server.claims.actions import Accepted, Cancelled, Empty, Error, Release, SendTasks, Start
+from taskmq._server.claims.scheduler import ClaimPool
 from tests.support.sizes import every_nth_case
 
 APPS, QUEUES, CONNS = 5, ("a", "b", "c"), 12

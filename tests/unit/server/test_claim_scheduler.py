@@ -8,18 +8,9 @@ from collections import Counter
 
 import pytest
 
+from taskmq._server.claims.actions import Accepted, Cancelled, Empty, Error, Rejected, Release, SendTasks, Start
 from taskmq._server.claims.driver import AllBut
-from taskmq._server.claims.scheduler import (
-    Accepted,
-    Cancelled,
-    ClaimPool,
-    Empty,
-    Error,
-    Rejected,
-    Release,
-    SendTasks,
-    Start,
-)
+from taskmq._server.claims.scheduler import ClaimPool
 from tests.unit.server.pool_simulation import Conn, Node
 
 
@@ -194,7 +185,7 @@ def test_u10_empty_result_racing_wake_is_discarded() -> None:
     n.at(0.205, lambda: n.pool.wake(n.now, "ns", "q"))
     n.run(0.215)
     assert n.times("Start", "c1") == [0.2, 0.21]
-    assert n.pool.cached == 0
+    assert not n.pool._empties
 
 
 @pytest.mark.parametrize("other", [Conn("c2", "A", caps=frozenset({"h2"})), Conn("c2", "A", rk=True)])
@@ -307,7 +298,7 @@ def test_failed_statement_frees_slot_and_is_not_cached() -> None:
     pool.poll(0.0)
     assert pool.fail(0.01, first, OSError()) == [Error(first, "UNAVAILABLE")]
     assert pool.poll(0.01) == [Start(second)]
-    assert pool.cached == 0
+    assert not pool._empties
 
 
 def test_reconnecting_does_not_bypass_claim_throttle() -> None:

@@ -21,7 +21,8 @@ from websockets.asyncio.client import ClientConnection, connect
 from taskmq._model.ids import new_id
 from taskmq._model.message import Message
 from taskmq._protocol.codes import SUBPROTOCOL
-from taskmq._server.claims.scheduler import ClaimPool, Start
+from taskmq._server.claims.actions import Start
+from taskmq._server.claims.scheduler import ClaimPool
 from taskmq._stores.base import Enqueue
 from tests.support.sizes import extended
 from tests.unit.server.commands import ROOT
