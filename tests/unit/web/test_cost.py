@@ -6,10 +6,12 @@ import pytest
 import redis
 
 from taskmq import App
+from taskmq._operate.actions import bulk
 from taskmq._stores.base import MAX_SCANNED
 from taskmq._stores.sql.sqlite import diagnostics
+from taskmq.outcome import Dead
 from tests.support.servers import RedisServer
-from tests.unit.web.shop import opened, text
+from tests.unit.web.shop import end, opened, text
 
 
 def test_more_tasks_cost_no_more_commands() -> None:
@@ -37,3 +39,15 @@ def test_only_doctor_reads_a_whole_file(tmp_path: Path, monkeypatch: pytest.Monk
         assert scans == []
         app.doctor()
         assert len(scans) == 2
+
+
+def test_preview_of_a_deletion_reads_no_positions_in_orders(monkeypatch: pytest.MonkeyPatch) -> None:
+    reads: list[object] = []
+    monkeypatch.setattr(bulk, "holder_ids_among", lambda store, tasks: reads.append(tasks) or set())
+    with App("memory://") as app, opened(app) as visitor:
+        app.ref("send").enqueue()
+        end(app, "default", Dead("failed", "Error"), 1)
+        assert "Delete 1 task" in text(visitor.get("/bulk/delete?queue=default"))
+        deletion_reads = len(reads)
+        visitor.get("/bulk/retry?queue=default")
+    assert deletion_reads == 0 < len(reads)
