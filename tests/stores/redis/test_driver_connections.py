@@ -1,4 +1,4 @@
-"""Direct socket connections to Redis that bypass the driver."""
+"""The store's use of redis-py's low-level connections."""
 
 import gc
 import secrets
@@ -7,12 +7,12 @@ import threading
 from typing import Any
 
 import pytest
-from redis.exceptions import ResponseError
+from redis.exceptions import BusyLoadingError, ResponseError
 
 from taskmq._model.ids import new_id
 from taskmq._model.message import Message
 from taskmq._stores.base import Claim, Enqueue, Receipt
-from taskmq._stores.redis.client import direct, pipeline
+from taskmq._stores.redis.client import pipeline
 from taskmq._stores.redis.client.connection import Server
 from taskmq._stores.redis.client.settings import Settings
 from taskmq._stores.redis.open import open_url
@@ -32,7 +32,6 @@ def message() -> Message:
 def test_replies_of_any_size_and_kind_arrive_in_order() -> None:
     opened = server()
     with opened.connection() as connection:
-        assert isinstance(connection, direct.Direct)
         large = b"x" * 1_000_000
         commands = [("ECHO", large), ("NO-SUCH-COMMAND",), ("ECHO", "ü"), ("GET", b"none"), ("TIME",)]
         first, error, *other_replies, time = pipeline.exchange("", connection, commands)
@@ -41,11 +40,20 @@ def test_replies_of_any_size_and_kind_arrive_in_order() -> None:
     opened.close()
 
 
+def test_error_that_the_driver_takes_for_a_lost_connection_is_a_reply() -> None:
+    opened = server()
+    with opened.connection() as connection:
+        loading = ("EVAL", "return redis.error_reply('LOADING the dataset')", 0)
+        error, echo = pipeline.exchange("", connection, [loading, ("ECHO", "next")])
+    assert (type(error), echo) == (BusyLoadingError, b"next")
+    opened.close()
+
+
 def test_reply_timeout_leaves_outcome_unknown() -> None:
     opened = server(socket_timeout="0.1")
     connection = opened.take()
     opened.put(connection)
-    with pytest.raises(OutcomeUnknown, match="timed out"):
+    with pytest.raises(OutcomeUnknown, match="Timeout"):
         opened.command("BLPOP", b"none", 5, idempotent=False)
     assert opened.take() is not connection
     opened.close()
@@ -70,8 +78,7 @@ def test_busy_connection_closes_on_return_to_closed_store() -> None:
     closing.start()
     closing.join()
     opened.put(connection)
-    with pytest.raises(OutcomeUnknown):
-        pipeline.exchange("", connection, [("PING",)])
+    assert connection._sock is None
 
 
 def test_garbage_collected_store_closes_connections(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,8 +92,7 @@ def test_garbage_collected_store_closes_connections(monkeypatch: pytest.MonkeyPa
     assert complaints == []
 
 
-def test_without_hiredis_everything_goes_through_the_driver(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(direct, "hiredis", None)
+def test_without_hiredis_the_driver_packs_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipeline, "_pack", None)
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
     sent = message()
