@@ -1,8 +1,10 @@
 """Keys and settings of the Redis store."""
 
+import hashlib
 import re
 import shutil
 import subprocess
+import sys
 from collections import defaultdict
 from pathlib import Path
 
@@ -61,7 +63,27 @@ def test_library_registers_every_script() -> None:
     assert source.startswith(f"#!lua name=taskmq_{lua_library.digest}\n")
     for name in lua_library.scripts:
         assert f"function_name='{lua_library.function(name)}'" in source
-        assert script(name).text.endswith(f"return enter_script('{name}', KEYS, ARGV)\n".encode())
+        assert script(name).function.decode() == lua_library.function(name)
+        assert scripts.standalone(script(name)).text.endswith(f"return enter_script('{name}', KEYS, ARGV)\n".encode())
+
+
+def test_change_of_the_builder_renames_the_library() -> None:
+    source = re.sub(r"(?m)^_BUILDER_DIGEST = .*", "", Path(scripts.__file__).read_text("utf-8"))
+    digest = hashlib.sha256(source.encode()).hexdigest()[:12]
+    assert digest == scripts._BUILDER_DIGEST, f'set _BUILDER_DIGEST = "{digest}" in {scripts.__file__}'
+
+
+@pytest.mark.parametrize("name", ["claim", "include/base"])
+def test_change_of_a_lua_file_renames_the_library(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    digest = library().digest
+    assert scripts._digest.__wrapped__() == digest
+    monkeypatch.setitem(scripts._sources(), name, scripts._sources()[name] + "local added = 1\n")
+    assert scripts._digest.__wrapped__() != digest
+
+
+def test_import_of_the_store_builds_no_lua() -> None:
+    program = f"import taskmq._stores.redis.store, {scripts.__name__} as s; print(s._includes.cache_info().misses)"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).strip() == "0"
 
 
 CALLED = re.compile(r"redis\.call\('(\w+)'")
