@@ -1,5 +1,6 @@
 """A watcher on Redis is notified when its task finishes, and falls back to polling on failure."""
 
+import os
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 
@@ -7,6 +8,7 @@ import pytest
 
 from taskmq._stores.base import Claim, Settle, Settlement, Store
 from taskmq._stores.redis import watch
+from taskmq._stores.redis.client import connection
 from taskmq._stores.registry import open_store
 from taskmq.outcome import Ack
 from tests.stores.redis.helpers import admin, enqueue, own_server
@@ -31,10 +33,15 @@ def store(server: RedisServer) -> Iterator[Store]:
     store.close()
 
 
+def listener_ids(server: RedisServer) -> set[str]:
+    """Return the ids of the connections with tracking."""
+    lines = admin(server, "CLIENT", "LIST").decode().splitlines()
+    clients = [dict(word.split("=", 1) for word in line.split()) for line in lines]
+    return {client["id"] for client in clients if "t" in client["flags"]}
+
+
 def listeners(server: RedisServer) -> int:
-    """How many connections wait to be told."""
-    clients = admin(server, "CLIENT", "LIST").decode().splitlines()
-    return sum("t" in dict(word.split("=", 1) for word in line.split())["flags"] for line in clients)
+    return len(listener_ids(server))
 
 
 def end(store: Store, count: int) -> None:
@@ -52,8 +59,59 @@ def test_watcher_uses_notifications_instead_of_polling(server: RedisServer, stor
     admin(server, "CONFIG", "RESETSTAT")
     assert not store.watch(task.id, 0.5)
     stats = next(line for line in _info(server).splitlines() if line.startswith("cmdstat_getrange:"))
-    assert int(stats.partition("calls=")[2].partition(",")[0]) <= 3  # at its beginning, as a listener, at its end
+    assert int(stats.partition("calls=")[2].partition(",")[0]) <= 2  # at its beginning and at its end
+
+
+def test_watches_reuse_one_connection_until_the_store_is_closed(server: RedisServer, store: Store) -> None:
+    (task,) = enqueue(store)
+    assert not store.watch(task.id, 0.02)
+    until(lambda: len(listener_ids(server)) == 1)
+    first_ids = listener_ids(server)
+    assert not store.watch(task.id, 0.02)
+    assert listener_ids(server) == first_ids
+    store.close()
     until(lambda: listeners(server) == 0)
+
+
+@pytest.mark.parametrize("cause", ["killed", "unread message", "failover", "age"])
+def test_kept_connection_is_replaced(server: RedisServer, store, monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
+    """The watch is still notified, because a stale connection is no reason to fall back to polling."""
+    earlier_task, task = enqueue(store, 2)
+    assert not store.watch(earlier_task.id, 0.02)
+    until(lambda: listeners(server) == 1)
+    (old_id,) = listener_ids(server)
+    if cause == "killed":
+        admin(server, "CLIENT", "KILL", "ID", old_id)
+    elif cause == "unread message":
+        end(store, 1)
+    elif cause == "failover":
+        store._runner.server_of(b"")._discard_connections()
+    else:
+        monkeypatch.setattr(connection, "MAX_CONNECTION_AGE", 0.0)
+    admin(server, "PING")  # the server has now sent everything
+    with ThreadPoolExecutor() as pool:
+        future = watched(pool, store, task.id)
+        until(lambda: listeners(server) == 1 and listener_ids(server) != {old_id})
+        end(store, 2)
+        assert future.result(TIMEOUT)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_forked_child_leaves_the_kept_connection_to_its_parent(server: RedisServer, store: Store) -> None:
+    (task,) = enqueue(store)
+    assert not store.watch(task.id, 0.02)
+    until(lambda: listeners(server) == 1)
+    parent_ids = listener_ids(server)
+    if (pid := os.fork()) == 0:
+        try:
+            has_own_connection = not store.watch(task.id, 0.02) and listener_ids(server) > parent_ids
+            store.close()
+            os._exit(0 if has_own_connection else 1)
+        finally:
+            os._exit(2)
+    assert os.waitpid(pid, 0)[1] == 0
+    assert not store.watch(task.id, 0.02)
+    until(lambda: listener_ids(server) == parent_ids)
 
 
 def _info(server: RedisServer) -> str:
@@ -68,7 +126,6 @@ def test_watcher_is_notified_when_task_finishes(server: RedisServer, store: Stor
         until(lambda: listeners(server) == 1)
         end(store, 1)
         assert future.result(TIMEOUT)
-    until(lambda: listeners(server) == 0)
 
 
 def test_watchers_beyond_listener_limit_poll(
