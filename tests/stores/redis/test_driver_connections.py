@@ -7,7 +7,7 @@ import threading
 from typing import Any
 
 import pytest
-from redis.exceptions import BusyLoadingError, ResponseError
+from redis.exceptions import AuthenticationError, ResponseError
 
 from taskmq._model.ids import new_id
 from taskmq._model.message import Message
@@ -43,9 +43,9 @@ def test_replies_of_any_size_and_kind_arrive_in_order() -> None:
 def test_error_that_the_driver_takes_for_a_lost_connection_is_a_reply() -> None:
     opened = server()
     with opened.connection() as connection:
-        loading = ("EVAL", "return redis.error_reply('LOADING the dataset')", 0)
-        error, echo = pipeline.exchange("", connection, [loading, ("ECHO", "next")])
-    assert (type(error), echo) == (BusyLoadingError, b"next")
+        rejected = ("EVAL", "return redis.error_reply('NOAUTH Authentication required.')", 0)
+        error, echo = pipeline.exchange("", connection, [rejected, ("ECHO", "next")])
+    assert (type(error), echo) == (AuthenticationError, b"next")
     opened.close()
 
 

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from dataclasses import replace as replace_fields
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from taskmq._model.message import Delivery, Message
 from taskmq._model.queue import Limit, Partition, QueueConfig, Rate
 from taskmq._stores.base import Claim, Claimed, Enqueue, Settle, Settlement, Wait
 from taskmq._stores.redis import wakeup
+from taskmq._stores.redis.cluster import store as cluster_store
 from taskmq._stores.redis.open import open_url
 from taskmq.outcome import Ack
 from taskmq.testing.clock import FakeClock
@@ -161,6 +163,78 @@ def test_successor_that_the_claim_takes_wakes_no_worker(fleet: Fleet, shape: str
     _, successor = enqueue(fleet.store, 2, **SHAPES[shape])
     (delivery,) = fleet.exchange(fleet.claim_heads(), 8).deliveries
     assert (delivery.id, fleet.token_count()) == (successor.id, 0)
+
+
+@each_mode
+@pytest.mark.parametrize("shape", SHAPES)
+def test_claim_that_empties_a_queue_returns_the_next_due_time(fleet: Fleet, shape: str) -> None:
+    for _ in range(2):  # the second claim may take the fast path
+        enqueue(fleet.store, run_after=Moment(500_000, relative=True))
+        enqueue(fleet.store, **SHAPES[shape])
+        claimed = fleet.exchange([], 8)
+        assert (len(claimed.deliveries), claimed.next_due) == (1, fleet.clock.now() + 500_000)
+        assert fleet.token_count() == 0
+        fleet.exchange(claimed.deliveries, 8)
+
+
+@each_mode
+@pytest.mark.parametrize("shape", SHAPES)
+def test_claim_keeps_the_token_of_a_task_that_it_leaves(fleet: Fleet, shape: str) -> None:
+    assert not fleet.store.wait(Wait(queues=["q"], timeout=0, poll_interval=LONG_POLL))  # a cluster now pushes tokens
+    enqueue(fleet.store, **SHAPES[shape])
+    assert not fleet.exchange([], 8, without=[("h", "")]).deliveries
+    assert fleet.token_count() == 1
+
+
+@each_mode
+@pytest.mark.parametrize("last_claim_size", [None, 0, 1])
+@pytest.mark.parametrize("queue_count", [1, 2, 60])
+def test_wait_polls_only_if_the_last_claim_has_not_read_the_next_due_time(
+    fleet: Fleet, store_name: str, monkeypatch: pytest.MonkeyPatch, queue_count: int, last_claim_size: int | None
+) -> None:
+    monkeypatch.setattr(cluster_store, "WAITING_MS", 600_000)
+    queues = ["q", *map(str, range(1, queue_count))]
+    assert not fleet.store.wait(Wait(queues=queues, timeout=0))
+    enqueue(fleet.store)
+    assert fleet.store.wait(Wait(queues=queues, timeout=TIMEOUT, last_claim_size=last_claim_size))
+    has_few_queues = queue_count <= (1 if store_name == "redis-cluster" else 2)
+    skips_poll = last_claim_size == 0 or (last_claim_size == 1 and has_few_queues)
+    assert fleet.token_count() == (0 if skips_poll else 1)  # a poll finds the task before BLPOP takes its token
+
+
+@pytest.mark.parametrize("store_name", ["redis-cluster"])
+@pytest.mark.parametrize("marked_queue", ["q", "other"])
+def test_wait_in_a_cluster_polls_without_a_current_marker(fleet: Fleet, marked_queue: str) -> None:
+    """The marker of "q" expires during the wait, and that of the other queue brings no tokens."""
+    assert not fleet.store.wait(Wait(queues=[marked_queue], timeout=0))
+    enqueue(fleet.store)
+    fleet.delete_tokens()
+    assert fleet.store.wait(Wait(queues=["q"], timeout=TIMEOUT if marked_queue == "q" else 1, last_claim_size=0))
+
+
+@pytest.mark.parametrize("store_name", ["redis"])
+def test_lost_token_ends_a_wait_without_polls_after_the_poll_interval(fleet: Fleet) -> None:
+    enqueue(fleet.store)
+    fleet.delete_tokens()
+    assert not fleet.store.wait(Wait(queues=["q"], timeout=LONG_POLL, poll_interval=0.01, last_claim_size=0))
+
+
+def test_worker_skips_polls_while_tasks_arrive_and_survives_a_lost_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    skips: list[bool] = []
+    wait = wakeup.Wakeup.wait
+
+    def record_wait(self: wakeup.Wakeup, params: Wait, poll: wakeup.Poll, *, skips_polls: bool) -> bool:
+        skips.append(skips_polls)
+        return wait(self, replace_fields(params, queues=["elsewhere"]), poll, skips_polls=skips_polls)
+
+    monkeypatch.setattr(wakeup.Wakeup, "wait", record_wait)
+    with App(redis_server().url(f"{secrets.token_hex(4)}:")) as app:
+        echo = app.task(name="echo")(lambda number: number)
+        first = echo.enqueue(1)
+        with app.worker():
+            assert first.result(timeout=TIMEOUT) == 1
+            until(lambda: any(skips))
+            assert echo.enqueue(2).result(timeout=TIMEOUT) == 2
 
 
 @pytest.mark.parametrize("store_name", ["redis"])

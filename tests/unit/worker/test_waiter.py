@@ -67,6 +67,15 @@ def test_waiter_waits_when_armed_and_notifies_once(site: Site) -> None:
     assert len(site.store.waits.items) == 1
 
 
+@pytest.mark.parametrize(
+    ("claim_was_empty", "without", "last_claim_size"), [(False, (), 1), (True, (), None), (False, [("h", "")], None)]
+)
+def test_store_may_skip_its_poll_only_while_tasks_arrive(site: Site, claim_was_empty, without, last_claim_size) -> None:
+    site.waiter.arm(claim_was_empty, without, 1)
+    site.store.waits.wait()
+    assert site.store.waits.items[0].last_claim_size == last_claim_size
+
+
 def test_waiter_can_be_rearmed(site: Site) -> None:
     site.store.alarm.set()
     for number in range(1, 4):

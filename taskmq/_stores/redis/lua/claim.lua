@@ -93,18 +93,17 @@ local function next_due_text(names, next_at)
   return next_at and int_text(next_at) or ''
 end
 
--- Cancel the wake-ups of these queues for which a woken worker would find no task. Returns whether there were any. The
--- claimer must then be told the next due time, which that worker would have read.
-local function drop_wakes(candidates)
-  local has_dropped = false
+-- Delete the tokens of those queues in which a woken worker would find no task. The claimer must then be told the next
+-- due time, which that worker would have read.
+local function drop_tokens(candidates)
   for i = 1, #candidates do
     local queue = candidates[i].q
-    if wakes[queue.name] then
-      sync(queue)
-      if room(queue) == 0 or not has_claimable(queue) then wakes[queue.name], has_dropped = nil, true end
+    sync(queue)
+    if queue.live and (room(queue) == 0 or not has_claimable(queue)) then
+      wakes[queue.name] = nil
+      write('DEL', queue_key('wake', queue.name))
     end
   end
-  return has_dropped
 end
 
 -- Report what a claim of n would take, without taking it. The timer changes are written last, because ready lists are
@@ -209,8 +208,9 @@ end
 has_more = limits.finish_claim(#claimed_tasks, max(0, claim_limit - #claimed_tasks)) or has_more
 local has_room = #claimed_tasks < claim_limit
 has_more = has_more or (unopened and has_room) or parked_now > PARK
-local has_dropped_wakes = defers_wakes and has_room and not has_more and drop_wakes(candidates)
-local next_due = (#claimed_tasks == 0 or has_dropped_wakes) and next_due_text(names, next_due_at) or ''
+local is_emptied = has_room and not has_more
+if is_emptied and not slot_name then drop_tokens(candidates) end -- in a cluster, the tokens are in another slot
+local next_due = (#claimed_tasks == 0 or is_emptied) and next_due_text(names, next_due_at) or ''
 if has_digest then many_queues.retire(names) end
 
 local reply = {has_more and '1' or '0', next_due}

@@ -205,21 +205,30 @@ end
 
 -- ── claims that find fewer tasks than they want ──
 
--- Cancel a queue's wake-ups, and add its next due time to the reply, for which the stored lower bound stands. Port of
--- drop_wakes in claim.lua.
-local function drop_wakes(name, state, reply)
-  if not wakes[name] then return end
-  wakes[name] = nil
-  if state.due then reply[2] = int_text(min(state.due, tonumber(reply[2]) or state.due)) end
+-- Delete the tokens of a queue that has no task left. Port of drop_tokens in claim.lua.
+local function drop_tokens(name, keys)
+  if slot_name then return end
+  if wakes[name] then wakes[name] = nil end
+  redis.call('DEL', keys.wake)
 end
 
--- Cancel the wake-ups of these queues, which have no task to claim, and return the reply.
-local function finish_empty_claim(candidates)
+-- Delete the tokens of these queues, which the claim has emptied. Returns the lower bound of their next due time.
+local function finish_partial_claim(candidates)
   local next_at
   for i = 1, #candidates do
-    next_at = fast_queue.next_due_time(candidates[i], next_at)
-    if defers_wakes then wakes[candidates[i].name] = nil end
+    local queue = candidates[i]
+    local due_at = queue.state.flows > 0 and queue.due or queue.state.due
+    if due_at and not (next_at and next_at < due_at) then next_at = due_at end
+    drop_tokens(queue.name, queue.keys)
   end
+  return next_at and int_text(next_at) or ''
+end
+
+-- Delete the tokens of these queues, which have no task to claim, and return the reply.
+local function finish_empty_claim(candidates)
+  local next_at
+  for i = 1, #candidates do next_at = fast_queue.next_due_time(candidates[i], next_at) end
+  for i = 1, #candidates do drop_tokens(candidates[i].name, candidates[i].keys) end
   return {'0', next_at and int_text(next_at) or '', ''}
 end
 
@@ -262,7 +271,10 @@ local function claim_ready_list(name, settings, state, service, claim_limit, def
   redis.call('ZREM', key_of_spec(keys, name, 'line', spec_in(members[1])), unpack(members))
   redis.call('ZADD', keys.leases, unpack(leases))
   add_to_ready_counts(keys, ready_counts)
-  if count < claim_limit then drop_wakes(name, state, reply) end
+  if count < claim_limit then
+    drop_tokens(name, keys)
+    reply[2] = state.due and int_text(state.due) or ''
+  end
   return reply
 end
 
@@ -315,8 +327,6 @@ function fast_path.claim(ARGV, first, last, settled_values, opened, unopened)
     if candidates[i].leases then write_queue(candidates[i]) end
   end
   fast_limits.write()
-  if defers_wakes and #picks / 2 < claim_limit and not unopened then
-    for i = 1, #candidates do drop_wakes(candidates[i].name, candidates[i].state, reply) end
-  end
+  if #picks / 2 < claim_limit and not unopened then reply[2] = finish_partial_claim(candidates) end
   return reply
 end
