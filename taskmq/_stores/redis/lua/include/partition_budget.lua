@@ -8,9 +8,13 @@
 limits.partition_budget = {}
 local partition_budget, budget = limits.partition_budget, limits.budget
 
+local cached_terms, remember_terms = new_cache(200)
+
 local function terms_of(partition)
+  local terms = cached_terms(partition.budget)
+  if terms then return terms end
   local amount, milliseconds = match(partition.budget, '(%d+),(%d+)')
-  return {amount = amount + 0, period = milliseconds * 1000}
+  return remember_terms(partition.budget, {amount = amount + 0, period = milliseconds * 1000})
 end
 
 local function spending_of(queue, partition)
@@ -49,6 +53,7 @@ function partition_budget.kept_until(queue, partition)
 end
 
 function partition_budget.charge(queue, partition, cost)
+  if cost == 0 then return end
   budget.charge(spending_of(queue, partition), terms_of(partition), cost, now)
   partition.is_spending_changed = true
 end
