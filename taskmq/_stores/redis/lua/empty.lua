@@ -13,7 +13,7 @@ for _ = 1, maximum do
   local member, _, ready_list = entries()
   if not member then break end
   local id, i = id_in(member), #ids + 1
-  if decode_number(seq_in(member)) <= last_seq and not is_step(id) then
+  if decode_eight(member, 2) <= last_seq and not is_step(id) then
     members[i], ready_lists[i], ids[i] = member, ready_list, id
   end
 end

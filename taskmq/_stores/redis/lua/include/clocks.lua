@@ -157,7 +157,9 @@ end
 
 -- Advance a clock to the tag of the partition whose turn it is.
 function Clocks.take_turn(clocks, priority, tag)
-  if tag > clocks:get(priority) then clocks:set(priority, tag) end
+  local values = clocks.values or read_values(clocks)
+  if tag <= (values[priority] or 0) then return end
+  if clocks.changed == priority then values[priority] = tag else clocks:set(priority, tag) end
 end
 
 function Clocks.reset_unpartitioned(clocks)

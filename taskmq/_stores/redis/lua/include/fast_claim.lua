@@ -137,7 +137,7 @@ local function remove_unpartitioned(queue, spec, member)
   if command then
     command[#command + 1] = member
   else
-    queue.ready_removals[spec] = {'ZREM', key_of_spec(queue.keys, queue.name, 'line', decode_number(spec)), member}
+    queue.ready_removals[spec] = {'ZREM', key_of_spec(queue.keys, queue.name, 'line', decode_two(spec)), member}
   end
 end
 

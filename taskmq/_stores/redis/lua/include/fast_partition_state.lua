@@ -40,6 +40,7 @@ function partition_state.open(queue, clocks_text, at_rate_until)
   queue.flows = state.flows
   queue.due = state.due or false
   queue.plain_live = state.plain_live
+  queue.only_turn_set = #state.specs == 1 and queue.keys.turns[1] or false
   queue.wakes = 0
   queue.partitions = {a = nil, b = nil}
   queue.additions = {a = nil, b = nil, c = nil, d = nil}
@@ -83,8 +84,7 @@ end
 
 -- Return the set of the serving order for a partition with this head.
 local function turn_set_of(queue, head)
-  if #queue.state.specs == 1 and queue.keys.turns[1] then return queue.keys.turns[1] end
-  return key_of_spec(queue.keys, queue.name, 'turns', spec_in(head))
+  return queue.only_turn_set or key_of_spec(queue.keys, queue.name, 'turns', spec_in(head))
 end
 
 local function read_head(key) return redis.call('ZRANGE', key, '0', '0')[1] or false end

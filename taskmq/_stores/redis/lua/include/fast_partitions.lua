@@ -8,7 +8,7 @@ local add, read_head = partition_state.add, partition_state.read_head
 local partition_rate, IDLE_BLOCK = limits.partition_rate, Clocks.IDLE_BLOCK
 
 -- Return the score of a ready member in a strict queue.
-local function strict_score(member) return priority_score(member) + decode_number(sub(member, 2, 9)) end
+local function strict_score(member) return priority_score(member) + decode_eight(member, 2) end
 
 -- ── eligibility ──
 

@@ -30,7 +30,7 @@ local function ack_single_task(name, group_header, task, result)
   call('MSET', key, text)
   call('ZREM', keys.leases, lease)
   call('ZADD', keys.done, deleted_at, id)
-  call('HINCRBY', keys.counts, 'h' .. to_text(decode_number(spec)), '-1')
+  call('HINCRBY', keys.counts, 'h' .. to_text(decode_two(spec)), '-1')
   return true
 end
 
@@ -93,7 +93,7 @@ local function write_queue(queue)
   call(unpack(queue.leases))
   call(unpack(queue.done))
   for spec, difference in next, queue.spec_counts do
-    call('HINCRBY', keys.counts, 'h' .. to_text(decode_number(spec)), to_text(difference))
+    call('HINCRBY', keys.counts, 'h' .. to_text(decode_two(spec)), to_text(difference))
   end
   if queue.ends then partition_state.write(queue) end
   if queue.token_count > 0 then fast_queue.push_tokens(keys, queue.token_count) end
@@ -265,7 +265,7 @@ local function ack_as_text(id, epoch, ago, result)
   sets[length + 1], sets[length + 2] = shared_prefix .. 't:' .. id, text
   zrem(queue_set(queue, 'leases'), lease)
   zadd(queue_set(queue, 'done'), id, tonumber(deleted_at))
-  count(queue, 'h' .. decode_number(spec), -1)
+  count(queue, 'h' .. decode_two(spec), -1)
   queue.started = queue.started - 1
   if queue.max_running then wake(queue.name, 1) end
   update_eligibility(queue, queue.plain)

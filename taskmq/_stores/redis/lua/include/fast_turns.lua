@@ -70,7 +70,8 @@ local function load_next_view(queue)
   local code = queue.codes[turn]
   if not code then return end
   local key = queue.keys.part .. code
-  local members = redis.call('ZRANGE', key, '0', '1')
+  local read_count = byte(code) == 33 and 1 or 2 -- '!'; the second task of an order is needed only for a run
+  local members = redis.call('ZRANGE', key, '0', read_count == 1 and '0' or '1')
   local view = load_partition(queue, code, key, queue.state_texts[turn], queue.details_texts[turn], members[1] or false)
   local room = view and view.tag_priority and (view.max_running or UNLIMITED) - view.running or 0
   if room > 0 and view.rate then room = min(room, partition_rate.tokens(view)) end
@@ -82,7 +83,7 @@ local function load_next_view(queue)
   queue.turn = turn + 1
   view.c = queue
   view.members = members
-  view.read_count = 2
+  view.read_count = read_count
   view.taken = 0
   view.room = room
   if view.ordered then view.group, view.together = false, false end

@@ -37,12 +37,12 @@
 -- due member     "seq priority spec id", so that tasks due at the same time are in order
 -- lease member   "claim:" and the due member, so that tasks claimed together are adjacent when leases expire together
 --
--- @export as_text code_in_turn decode_number due_member encode_eight encode_two id_in is_step lease_member numbers_in
--- @export parse pattern priority_in priority_of_due ready_member record seq_in set set_text spec_in texts_in
+-- @export as_text code_in_turn decode_eight decode_two due_member encode_eight encode_two id_in is_step lease_member
+-- @export numbers_in parse pattern priority_in priority_of_due ready_member record seq_in set set_text spec_in texts_in
 -- @export turn_member
 
 local pattern = {} -- all patterns
-local encode_two, encode_eight, decode_number -- base-64 numbers
+local encode_two, encode_eight, decode_two, decode_eight -- base-64 numbers
 local numbers_in, texts_in, parse, record, set, set_text -- tasks
 local as_text = {} -- formatters for everything else
 
@@ -91,6 +91,8 @@ pattern.MAYBE_PARTITIONED = '\tp'
 -- Captures line 3 of a record, and of the producer's part of one.
 pattern.LINE_3 = '\n(\th[^\n]*)'
 pattern.CUSTOMER, pattern.PARALLEL_PARTITION = '\tc([^\t]+)', '\tp([^!\t][^\t]*)' -- in line 3
+-- The usual start of line 3 in a partition. Such lines differ too much for a cache, and one match is faster than three.
+pattern.FIRST_TEXTS_IN_PARTITION = '^\th([^\t]*)\tq([^\t]*)\tp([^\t]*)()'
 pattern.LINES_2_AND_3 = '^[^\n]*\n([^\n]*)\n([^\n]*)\n'
 
 -- A ready task without expiry, retry or progress. Captures priority, seq, spec, epoch, attempts and the end of line 1.
@@ -151,26 +153,21 @@ function encode_eight(n)
   return first_six .. encode_two(n - upper * 4096)
 end
 
-local numbers_of = {} -- a cache of numbers by two-digit encoding
-function decode_number(letters)
-  local n = numbers_of[letters]
-  if n then return n end
-  if #letters > 2 then
-    local six = sub(letters, 1, 6)
-    if six ~= first_six then
-      first_six, upper_of =
-        six, (decode_number(sub(six, 1, 2)) * 4096 + decode_number(sub(six, 3, 4))) * 4096 + decode_number(sub(six, 5))
-    end
-    return upper_of * 4096 + decode_number(sub(letters, 7))
-  end
-  n = 0
-  for i = 1, #letters do
-    local digit = byte(letters, i)
-    n = n * 64 + (digit > 96 and digit - 59 or digit == 95 and 37 or digit > 64 and digit - 54
-      or digit > 47 and digit - 47 or 0)
-  end
-  numbers_of[letters] = n
-  return n
+local value_of = {} -- the values of DIGITS by their bytes
+for n = 0, 63 do value_of[n == 0 and 45 or n <= 10 and n + 47 or n <= 36 and n + 54 or n == 37 and 95 or n + 59] = n end
+
+-- Decode the digits that begin at `from`, or at the first byte. Reading them in place creates no string. A byte of a
+-- corrupt record counts as 0.
+function decode_two(text, from)
+  local high, low = byte(text, from or 1, (from or 1) + 1)
+  return (value_of[high] or 0) * 64 + (value_of[low] or 0)
+end
+
+function decode_eight(text, from)
+  local a, b, c, d, e, f, g, h = byte(text, from or 1, (from or 1) + 7)
+  local values = value_of
+  return (values[a] or 0) * 64 ^ 7 + (values[b] or 0) * 64 ^ 6 + (values[c] or 0) * 64 ^ 5 + (values[d] or 0) * 64 ^ 4
+    + (values[e] or 0) * 64 ^ 3 + (values[f] or 0) * 64 ^ 2 + (values[g] or 0) * 64 + (values[h] or 0)
 end
 
 -- ── a task ──
@@ -206,8 +203,12 @@ end
 function texts_in(line)
   local texts = cached_texts(line)
   if not texts then
-    texts = {handler = nil, queue = nil, partition = nil, customer = nil, limit = nil}
-    for letter, text in gmatch(line, '\t(%a)([^\t]*)') do texts[text_of[letter] or letter] = text end
+    local handler, queue, partition, offset = match(line, pattern.FIRST_TEXTS_IN_PARTITION)
+    texts = {handler = handler, queue = queue, partition = partition, customer = nil}
+    if offset ~= #line + 1 then
+      local rest = offset and sub(line, offset) or line
+      for letter, text in gmatch(rest, '\t(%a)([^\t]*)') do texts[text_of[letter] or letter] = text end
+    end
     remember_texts(line, texts)
   end
   return texts
@@ -219,7 +220,7 @@ function parse(id, text)
     progress, outcome, body = match(text, pattern.TASK)
   if not state then return false end
   return {
-    id = id, state = state, priority = priority + 0, seq = seq, spec = decode_number(spec), spec_letters = spec,
+    id = id, state = state, priority = priority + 0, seq = seq, spec = decode_two(spec), spec_letters = spec,
     epoch = epoch + 0, attempts = attempts + 0, lease_until = tonumber(lease_until), claim = claim,
     started = flags == '1' or flags == '3', cancel = flags == '2' or flags == '3', started_at = tonumber(started_at),
     worker = worker, numbers = numbers_in(numbers), texts = texts_in(texts), line_2 = numbers, line_3 = texts,
@@ -477,7 +478,7 @@ local function priority_of_due(member) return byte(member, 9) - 48 end -- of a d
 -- Fields of a ready member:
 local function priority_in(member) return sub(member, 1, 1) end
 local function seq_in(member) return sub(member, 2, 9) end
-local function spec_in(member) return decode_number(sub(member, 10, 11)) end
+local function spec_in(member) return decode_two(member, 10) end
 
 -- Return a partition's member in the serving order. In an aging queue, it begins with its head's priority and seq.
 local function turn_member(queue, code, head) return queue.aging > 0 and sub(head, 1, 9) .. code or code end

@@ -327,7 +327,7 @@ local function in_line(queue, member, numbers, texts)
   local key = load_key(texts.limit)
   local list = list_of(key, queue.name, spec_in(member), texts.terms or numbers.slots)
   return key, list, {
-    member = member, lane = code_of(numbers, texts), seq = decode_number(seq_in(member)), tag = 0,
+    member = member, lane = code_of(numbers, texts), seq = decode_eight(member, 2), tag = 0,
     priority = queue.aging > 0 and 0 or tonumber(priority_in(member)), cost = list.copy.budget and numbers.slots or 0
   }
 end

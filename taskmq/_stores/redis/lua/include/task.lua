@@ -88,7 +88,7 @@ local function limit_of(task) return task.texts.limit, task.texts.terms or task.
 -- Return a task's score in its ready list (_rules/order.py).
 local function ready_score(queue, task)
   if queue.aging > 0 then return available_at(task) - task.priority * queue.aging end
-  return (9 - task.priority) * PRIORITY_STEP + decode_number(task.seq)
+  return (9 - task.priority) * PRIORITY_STEP + decode_eight(task.seq)
 end
 local function priority_score(member) return (57 - byte(member)) * PRIORITY_STEP end -- '9'
 local function sorts_before(first_score, first_member, second_score, second_member)
