@@ -2,11 +2,13 @@
 
 from typing import Any, cast
 
-from redis.exceptions import TryAgainError
+from redis.exceptions import ResponseError, TryAgainError
 
-from taskmq._stores.redis.client.cluster import Bundle, Step
+from taskmq._stores.redis.client.cluster import Bundle, Cluster, Step
 from taskmq._stores.redis.client.connection import Server
 from taskmq._stores.redis.client.pipeline import Piece, packed_ahead
+from taskmq._stores.redis.client.scripts import ScriptCall, script
+from taskmq._stores.redis.client.settings import Settings
 
 COMMANDS = (("GET", "a"), ("ZRANGE", "b", 0, 9))
 BUNDLE = Bundle(7, COMMANDS, packed_ahead(COMMANDS))
@@ -53,3 +55,19 @@ def test_redirected_command_sends_asking() -> None:
 
 def test_without_hiredis_a_bundle_is_packed_by_the_driver() -> None:
     assert sent(Step(7, bundle=BUNDLE._replace(packed=None))) == ([*COMMANDS], 2)
+
+
+def test_node_loads_the_library_once_for_all_scripts_of_a_round(monkeypatch) -> None:
+    """A load for each of dozens of queues could use up the time for retries."""
+    settings, loads = Settings("redis://127.0.0.1:1?cluster=1"), []
+    cluster, server = Cluster(settings), Server(settings)
+
+    def fetch_replies(steps: list[Step], idempotent: bool) -> None:
+        for step in steps:
+            step.reply = b"OK" if loads else ResponseError("Function not found")
+
+    monkeypatch.setattr(cluster, "_fetch_replies", fetch_replies)
+    monkeypatch.setattr(cluster, "_server_of", lambda step: server)
+    monkeypatch.setattr(server, "_load_library", lambda error: not loads.append(error))
+    steps = [Step(slot, call=ScriptCall(script("has_work"), ())) for slot in range(3)]
+    assert (cluster._run(steps, True), len(loads)) == ([b"OK"] * 3, 1)
