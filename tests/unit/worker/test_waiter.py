@@ -76,6 +76,15 @@ def test_store_may_skip_its_poll_only_while_tasks_arrive(site: Site, claim_was_e
     assert site.store.waits.items[0].last_claim_size == last_claim_size
 
 
+def test_new_exclusion_ends_the_wait(site: Site) -> None:
+    site.waiter.arm(False, [("first", "")])
+    site.store.waits.wait()
+    site.waiter.exclude([("first", "")])
+    assert not site.store.alarm.is_set()
+    site.waiter.exclude([("first", ""), ("second", "")])
+    site.wakes.wait()
+
+
 def test_waiter_can_be_rearmed(site: Site) -> None:
     site.store.alarm.set()
     for number in range(1, 4):
