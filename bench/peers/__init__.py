@@ -1,8 +1,8 @@
 """The libraries that taskmq is compared with. Each has its own environment, because their requirements conflict.
 
 An environment is created on first use with pip or npm (apt-get install npm), in ``.peers`` of the working tree or in
-TASKMQ_BENCH_PEERS. Sidekiq comes from Debian (apt-get install ruby-sidekiq). Every Python environment has ``hiredis``,
-which makes redis-py faster. To measure newer versions, remove the folder.
+TASKMQ_BENCH_PEERS. Sidekiq comes from Debian (apt-get install ruby-sidekiq), and Temporal's server from conda-forge.
+Every Python environment has ``hiredis``, which makes redis-py faster. To measure newer versions, remove the folder.
 """
 
 import json
@@ -163,6 +163,7 @@ CELERY = Peer("celery", ("celery[redis]",), (*_CELERY_WORKER, "-P", "threads", "
 DRAMATIQ = Peer("dramatiq", ("dramatiq[redis]",), ("dramatiq", "with_dramatiq", "-p", "1", "-t", "8"))
 PGQUEUER = Peer("pgqueuer", ("pgqueuer[asyncpg]", "uvloop"), ("python", "with_pgqueuer.py"), 1)
 DBOS = Peer("dbos", ("dbos",))
+TEMPORAL = Peer("temporalio", ("temporalio",))
 DJANGO_TASKS_DB = Peer("django-tasks-db", ("django", "django-tasks-db", "psycopg[binary]"))
 PEERS = {
     "redis": (
