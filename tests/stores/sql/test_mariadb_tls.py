@@ -148,23 +148,14 @@ def test_server_without_tls_is_rejected_if_tls_is_required(scheme):
         open_store(f"{url}&ssl_mode=required")
 
 
-@pytest.mark.parametrize("calls_override", [True, False])
-def test_tls_is_required_even_if_the_driver_would_continue_without_it(monkeypatch, calls_override):
-    plain_server, logins = mariadb_server(), []
-    settings = Settings(plain_server.url(plain_server.place("without tls")) + "&ssl_mode=required")
-    authenticate = pymysql.Connection._request_authentication
-
-    def authenticate_without_tls(connection):
-        logins.append(connection)
-        connection.ssl = False
-        connection.client_flag &= ~pymysql.constants.CLIENT.SSL
-        authenticate(connection)
-
-    owner = pymysql.Connection if calls_override else settings.driver._connection
-    monkeypatch.setattr(owner, "_request_authentication", authenticate_without_tls)
+@pytest.mark.parametrize("option", ["ssl_mode=required", "ssl_mode=verify_ca"])
+def test_driver_sends_no_login_to_a_server_without_tls_if_tls_is_required(monkeypatch, option):
+    plain_server, packets = mariadb_server(), []
+    settings = Settings(f"{plain_server.url(plain_server.place('without tls'))}&{option}")
+    monkeypatch.setattr(pymysql.Connection, "_write_bytes", lambda _, data: packets.append(data))
     with pytest.raises(ConfigError, match="no connection with TLS"):
         connect(settings)
-    assert bool(logins) != calls_override
+    assert packets == []
 
 
 def test_only_the_first_unverified_connection_loads_the_system_certificates(server, monkeypatch):

@@ -51,7 +51,6 @@ COMPONENTS = {
         ("web.server", "uvicorn:Server", "handle_exit"),
         ("client.connection", "websockets.asyncio.client:connect", "process_redirect"),
         ("_stores.amqp.frames", "pika.connection:Connection", "_create_channel"),
-        ("_stores.sql.mysql.drivers", MYSQL, "_request_authentication"),
         ("_stores.sql.mysql.drivers", MYSQL, "_write_bytes"),
         ("_stores.sql.mysql.drivers", "aiomysql:Cursor", "_show_warnings"),
         ("_stores.sql.database", "psycopg:Connection", "wait"),
