@@ -53,6 +53,20 @@ def test_producer_notifies_again_only_after_its_announced_task_is_promoted(produ
     assert [count_notifications(queue) for queue in ("other", "q", "other")] == [1, 0, 0]
 
 
+def test_busy_worker_stops_listening_until_its_next_wait(producer, server):
+    engine = producer._engine
+
+    def notify():
+        server.execute(f"NOTIFY {engine._channel}, 'other q'")
+        return not engine._is_notified()
+
+    for _ in range(2):
+        assert not producer.wait(Wait(queues=["q"], timeout=0))
+        until(engine._is_notified)
+        until(notify)
+        assert engine._listener._unused_counts[engine._channel] == listener.MAX_UNUSED_NOTIFICATIONS
+
+
 def test_waiter_sleeps_although_a_full_queue_has_a_due_task(producer, monkeypatch):
     producer.configure_queues({"q": QueueConfig(max_running=1)}, overwrite=True)
     enqueue_all(producer, message("q", "a"))
