@@ -65,6 +65,27 @@ def test_max_queued_counts_appended_tasks(producer):
         enqueue(producer, **ORDER)
 
 
+@pytest.mark.parametrize("options", [{}, ORDER, {"delay": 60}], ids=["plain", "ordered", "delayed"])
+def test_max_queued_accepts_and_rejects_without_the_lock(producer, open_process, options):
+    producer.configure_queues({"q": QueueConfig(max_queued=5)}, overwrite=True)
+
+    def fill():
+        enqueue(producer, key="k", **options)
+        enqueue_all(producer, *(TASK.using(**options).message() for _ in range(2)))
+        with pytest.raises(QueueFull):
+            enqueue_all(producer, *(TASK.using(**options).message() for _ in range(3)))
+        enqueue(producer, **options)
+        enqueue(producer, **options)
+        for key in (None, "other", None):
+            with pytest.raises(QueueFull) as full:
+                enqueue(producer, key=key, **options)
+            assert full.value.queued == 5
+        assert enqueue(producer, key="k", **options).duplicate
+
+    while_locked(open_process(read_timeout="120"), fill)
+    assert query(producer, "SELECT (SELECT count(*) FROM taskmq_tasks), count(*) FROM taskmq_keys") == [(5, 1)]
+
+
 def heavy_messages(task=TASK):
     return [task.using(**ORDER).message("x" * (appending.HEAVY_BYTES // 100)) for _ in range(101)]
 

@@ -14,6 +14,7 @@ from taskmq._stores.base import Maintain
 from taskmq._stores.registry import open_schema
 from taskmq._stores.sql.mysql import user_transaction as mysql_transaction
 from taskmq._stores.sql.postgresql.user_transaction import MAX_SAVEPOINTS
+from tests.stores.sql.fleet_kit import while_locked
 from tests.stores.sql.helpers import work_off
 from tests.stores.sql.shared_database import SharedDatabase
 from tests.support.sizes import extended, size
@@ -179,7 +180,7 @@ def test_open_transactions_count_towards_max_queued_and_block_no_other_call(db):
     assert list(work_off(db.store)) == task_ids
 
 
-def test_concurrent_transactions_fill_a_bounded_queue_exactly(db):
+def test_concurrent_transactions_exceed_max_queued_only_by_their_calls_in_flight(db):
     db.app.queue("q").configure(max_queued=5)
 
     def fill(connection):
@@ -193,7 +194,23 @@ def test_concurrent_transactions_fill_a_bounded_queue_exactly(db):
         return accepted_count
 
     with ExitStack() as stack, ThreadPoolExecutor(6) as pool:
-        assert sum(pool.map(fill, [stack.enter_context(db.user()) for _ in range(6)])) == 5
+        assert 5 <= sum(pool.map(fill, [stack.enter_context(db.user()) for _ in range(6)])) <= 5 + 5
+
+
+def test_reservation_of_room_does_not_wait_for_a_claim(db):
+    db.app.queue("q").configure(max_queued=2)
+    db.send.enqueue()
+
+    def fill():
+        with db.user() as connection:
+            db.send.using(connection=connection).enqueue()
+            with pytest.raises(QueueFull):
+                db.send.using(connection=connection).enqueue()
+            connection.commit()
+
+    with App(db.side.url(db.schema_name)) as claimer:
+        while_locked(claimer.store, fill)
+    assert len(work_off(db.store)) == 2
 
 
 def test_rollback_to_a_savepoint_returns_room_and_blocks_no_other_call(db):
