@@ -3,8 +3,9 @@
 python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rounds N] [--durable]
 
 The parts are customers, highest, backlog, overload, idle and peers. These run only if they are named: plain,
-highest-customers, share and coroutines. MILLISECONDS is the measured time of each run. With ``--against``, that git
-revision runs too. The ratio in a row that names a revision or a library is the working tree's figure divided by that
+highest-customers, share, coroutines and shedding. MILLISECONDS is the measured time of each run. With ``--against``,
+that git revision runs too.
+The ratio in a row that names a revision or a library is the working tree's figure divided by that
 row's. After each rate is the CPU time of a task in the producers, the workers and the store. With ``--durable``, the
 servers write to the disk of the temporary directory, and Redis has ``appendonly yes``.
 A figure is marked as an overload if the workers fell behind the offered rate in at least half of its rounds.
@@ -22,17 +23,17 @@ from functools import partial
 from pathlib import Path
 
 from bench.fleet.highest import AMPLE_FLEET, find_highest
-from bench.fleet.runs import Figures, Fleet, Program, run_fleet
+from bench.fleet.runs import Figures, Fleet, Processes, Program, run_fleet
 from bench.instructions.plain import checkout_of
 from bench.peers import HOME, PEERS
-from bench.support.bottlenecks import check_proxy
+from bench.support.bottlenecks import check_proxy, check_slots
 from bench.support.common import Format, Median, duration, rate, report
 from bench.support.stores import STORES, make_durable, new_url, read_words, redis_of, server_of, server_pid
 
 FOLDER = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")
 PARTS = ("customers", "highest", "backlog", "overload", "idle", "peers")
-EXTRA_PARTS = ("plain", "highest-customers", "share", "coroutines")
+EXTRA_PARTS = ("plain", "highest-customers", "share", "coroutines", "shedding")
 """The parts that run only if they are named."""
 ROUNDS = 3
 MEASURES: dict[str, tuple[str, Format]] = {
@@ -40,12 +41,19 @@ MEASURES: dict[str, tuple[str, Format]] = {
     "enqueue_time": ("enqueue", duration),
     "round_trips_per_task": ("round trips per task", "{:.1f}".format),
 }
+COSTS: dict[str, tuple[str, Format]] = {
+    "arrival_time": ("CPU time of an arrival", duration),
+    "start_time": ("CPU time of a start", duration),
+}
 """The label and the format of each reported field of ``Figures``."""
 FIRST_RATES = {"sqlite": 600, "redis": 4500, "postgresql": 1300, "mariadb": 600}
 FIRST_PEER_RATES = {"graphile-worker": 400, "procrastinate": 400, "groupmq": 9000}
 """The rates with which the search for the highest one begins."""
 COROUTINE_COUNTS, UNREACHED_RATE = (24, 100), 50_000
-OVERLOAD_TIME = 10.0
+MAX_BACKLOG_RATE = 5000
+"""A backlog lasts for a whole run at this rate."""
+OVERLOAD_TIME, MAX_QUEUED = 10.0, 1000
+SHEDDING_FLEET = AMPLE_FLEET._replace(rate=3000, producers=8, warm_up_time=3.0, max_queued=MAX_QUEUED)
 GROUPMQ_WARM_UP_TIME = 4.0
 """A worker of GroupMQ fills its slots one by one before it starts a task, which takes seconds under load."""
 
@@ -111,9 +119,17 @@ class Benchmark:
         if self.store == "redis":
             redis_of().empty()
         url = new_url(self.store) if program.command == self.programs[0].command else peer_url(self.store)
-        figures = run_fleet(program, url, fleet, self.seconds, server_pid(self.store))
+        figures = run_fleet(program, url, fleet, self.seconds, server_pid(self.store), self._backends)
+        # If the workers keep up with the producers, the rate is the offered one, and no limit is claimed.
+        if figures.is_overload or not fleet.producers:
+            check_slots(figures.throughput, fleet.mean_handler_time, fleet.workers * fleet.slots)
         check_proxy(figures.proxy_share)
         return figures
+
+    def _backends(self) -> Processes:
+        """Return PostgreSQL's processes by their application name, which is the role of their client."""
+        query = "SELECT application_name, pid FROM pg_stat_activity"
+        return server_of(self.store).execute(query) if self.store == "postgresql" else []
 
     def alternate(self, sides: Sequence[tuple[Program, Fleet]]) -> list[Runs]:
         """Run the sides in turn, and return the runs of each."""
@@ -121,11 +137,13 @@ class Benchmark:
 
     def report(self, row: str, field: str, runs: Runs, ratio_of: tuple[Runs, Runs] | None = None) -> None:
         """Report a field of these runs, and its ratio between two series. ``{}`` in ``row`` is the field's label."""
-        label, format_figure = MEASURES[field]
+        label, format_figure = (MEASURES | COSTS)[field]
         figure, *sides = (Median([getattr(run, field) for run in series]) for series in (runs, *(ratio_of or ())))
         if any(figure.rounds) or field == "throughput":  # SQLite has no round trips
             ratio = sides[0].over(sides[1]) if sides and all(sides[1].rounds) else None
             cpu_text = f"{duration(Median([run.cpu_time for run in runs]))} CPU" if field == "throughput" else ""
+            if overload_remark(runs) and runs[0].arrival_time:
+                cpu_text = ""  # it would charge one start for many arrivals
             remark = ", ".join(filter(None, [cpu_text, overload_remark(runs)]))
             report(row.format(label), STORES[self.store], figure, format_figure, ratio, remark)
 
@@ -160,8 +178,9 @@ class Benchmark:
 
     def measure_backlog(self) -> None:
         """Measure few and many workers on a backlog, across a slower network."""
-        for workers, backlog in ((4, 3000), (32, 9000)) if self.store != "sqlite" else ():
-            fleet = Fleet(workers=workers, slots=4, producers=0, backlog=backlog, round_trip=0.005)
+        for workers in (4, 32) if self.store != "sqlite" else ():
+            fleet = Fleet(workers=workers, slots=4, producers=0, round_trip=0.005, max_handler_time=0.005)
+            fleet = fleet._replace(backlog=round(MAX_BACKLOG_RATE * (fleet.warm_up_time + self.seconds)))
             self.compare(f"{workers} workers on a backlog at 5 ms", fleet, self.programs, ["throughput"])
 
     def find_maximum(self, program: Program, fleet: Fleet) -> Figures:
@@ -193,9 +212,23 @@ class Benchmark:
         overload = AMPLE_FLEET._replace(rate=2 * maximum, warm_up_time=OVERLOAD_TIME)
         recovery = overload._replace(warm_up_rate=overload.rate, rate=maximum // 2)
         self.report("before an overload: highest {}", "throughput", [best_run])
-        all_runs = self.alternate([(self.programs[0], fleet) for fleet in (overload, recovery)])
-        for title, runs in zip(("twice that rate offered", "half of it offered afterwards"), all_runs, strict=True):
-            self.report(f"{title}: {{}}", "throughput", runs, (runs, [best_run] * self.rounds))
+        fleets = {
+            "twice that rate offered": overload,
+            f"the same with max_queued={MAX_QUEUED}": overload._replace(max_queued=MAX_QUEUED),
+            "half of it offered afterwards": recovery,
+        }
+        all_runs = self.alternate([(self.programs[0], fleet) for fleet in fleets.values()])
+        for field in COSTS:
+            self.report("before an overload: {}", field, [best_run])
+        for title, runs in zip(fleets, all_runs, strict=True):
+            for field in ("throughput", *COSTS):
+                self.report(f"{title}: {{}}", field, runs, (runs, [best_run] * self.rounds))
+
+    def measure_shedding(self) -> None:
+        """Compare an overload of a queue with ``max_queued`` with one without, and with the other revision."""
+        title = f"{SHEDDING_FLEET.rate:,}/s offered"
+        self.compare(f"{title} with max_queued", SHEDDING_FLEET, self.programs, ["throughput", *COSTS])
+        self.compare(title, SHEDDING_FLEET._replace(max_queued=None), self.programs, ["throughput", *COSTS])
 
     def measure_idle(self) -> None:
         """Count the claims that one enqueue adds to those of an idle fleet."""

@@ -2,23 +2,28 @@
 
 import json
 import os
+import re
 import signal
 import statistics
 import subprocess
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from bench.fleet.network import Network
+from bench.support.bottlenecks import BottleneckError
 from bench.support.cpu import tree_cpu_time
 
 START_TIMEOUT = 120.0
 KEPT_UP_SHARE = 0.9
 """A run is an overload if the workers start less than this share of the offered tasks."""
+
+Processes = Sequence[Sequence[Any]]
+"""The role and the id of each process."""
 
 
 class Fleet(NamedTuple):
@@ -26,7 +31,8 @@ class Fleet(NamedTuple):
 
     The first ``warm_up_time`` seconds are not measured. ``warm_up_rate`` replaces ``rate`` during that time.
     A handler sleeps for a tenth of ``max_handler_time`` up to all of it. Without a ``round_trip``, there is no proxy.
-    ``is_async`` makes the producers and the handlers coroutines.
+    ``is_async`` makes the producers and the handlers coroutines. With ``max_queued``, a blocking producer offers a
+    rejected task again at its next turn, and each call counts as an enqueue.
     """
 
     shape: str = "customers"
@@ -41,6 +47,7 @@ class Fleet(NamedTuple):
     warm_up_rate: int | None = None
     max_handler_time: float = 0.5
     is_async: bool = False
+    max_queued: int | None = None
 
     @property
     def mean_handler_time(self) -> float:
@@ -60,6 +67,8 @@ class Figures(NamedTuple):
     """The results of a run. ``claim_rate`` counts the claims that settle nothing.
 
     ``cpu_time`` is that of one task in the producers, the workers and the store. ``proxy_share`` is a share of a core.
+    On PostgreSQL, ``arrival_time`` is the CPU time of a call in taskmq's producers and their connections, and
+    ``start_time`` that of a task in the workers and theirs.
     """
 
     throughput: float
@@ -70,6 +79,8 @@ class Figures(NamedTuple):
     is_overload: bool
     cpu_time: float = 0.0
     proxy_share: float = 0.0
+    arrival_time: float = 0.0
+    start_time: float = 0.0
 
     @property
     def lacks_tasks(self) -> bool:
@@ -77,8 +88,18 @@ class Figures(NamedTuple):
         return self.is_overload and self.throughput >= KEPT_UP_SHARE * self.enqueue_rate
 
 
-def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float, server_pid: int | None) -> Figures:
-    """Run a fleet on an empty store. Raise RuntimeError if it fails, or violates an order or a limit."""
+def run_fleet(
+    program: Program,
+    url: str,
+    fleet: Fleet,
+    seconds: float,
+    server_pid: int | None,
+    backends: Callable[[], Processes] = list,
+) -> Figures:
+    """Run a fleet on an empty store. Raise RuntimeError if it fails, or violates an order or a limit.
+
+    ``backends`` returns the server's processes, each with the role of its client.
+    """
     with ExitStack() as stack:
         log = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskmq-fleet-"))) / "events"
         log.touch()
@@ -96,9 +117,11 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float, server_p
                 log.with_suffix(".start").touch()
                 time.sleep(fleet.warm_up_time)
                 pids = [process.pid, *filter(None, [server_pid])]
+                earlier_times = _cpu_times_by_role(log, backends())
                 began, *earlier_costs = _read_meters(pids, network)
                 time.sleep(seconds)
                 ended, *costs = _read_meters(pids, network)
+                role_times = _cpu_times_by_role(log, backends()) - earlier_times
                 if process.poll() is not None:
                     raise RuntimeError(f"a process of {program.name} has failed; see its output above")
             finally:
@@ -106,11 +129,28 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float, server_p
         events = [line.split() for line in log.read_text().splitlines()]
     if violations := count_violations(events, fleet):
         raise RuntimeError(f"{program.name} has run tasks wrongly: {dict(violations)}")
+    if not fleet.producers and 1 < fleet.backlog <= sum(event[0] == "start" for event in events):
+        raise BottleneckError(f"the backlog of {fleet.backlog:,} tasks has run out; use a larger one")
     seconds = ended - began
     round_trips, cpu_time, proxy_time = (cost - earlier for cost, earlier in zip(costs, earlier_costs, strict=True))
     measured_events = [event for event in events if began <= float(event[1]) < ended]
     figures = _figures(measured_events, fleet, seconds, round_trips)
-    return figures._replace(cpu_time=cpu_time / max(1, figures.throughput * seconds), proxy_share=proxy_time / seconds)
+    starts = max(1, figures.throughput * seconds)
+    return figures._replace(
+        cpu_time=cpu_time / starts,
+        proxy_share=proxy_time / seconds,
+        arrival_time=role_times["producer"] / 1e9 / max(1, figures.enqueue_rate * seconds),
+        start_time=role_times["worker"] / 1e9 / starts,
+    )
+
+
+def _cpu_times_by_role(log: Path, backends: Processes) -> Counter[str]:
+    """Return the CPU nanoseconds of the fleet's processes and of these backends. Without backends, return nothing."""
+    clients = re.findall(r"^process \S+ (\w+) (\d+)$", log.read_text(), re.MULTILINE) if backends else []
+    times = Counter[str]()
+    for role, pid in (*clients, *backends):
+        times[role] += round(tree_cpu_time(int(pid)) * 1e9)
+    return times
 
 
 def _read_meters(pids: Sequence[int], network: Network | None) -> tuple[float, float, float, float]:

@@ -9,9 +9,16 @@ import time
 
 from workload import SETTINGS, aproduce, backlog, produce, record, run_processes, task_duration
 
-from taskmq import App, Limit
+from taskmq import App, Limit, QueueFull
 
-app = App(SETTINGS["url"])
+
+def create_app(role):
+    """Return an app whose connections to PostgreSQL are named after the role."""
+    url = SETTINGS["url"]
+    return App(f"{url}&application_name={role}" if url.startswith("postgresql") else url)
+
+
+app, producer_app = create_app("worker"), create_app("producer")
 logging.getLogger("taskmq.worker").addFilter(lambda entry: not entry.getMessage().startswith("no handler has a queue"))
 
 
@@ -27,7 +34,9 @@ async def in_coroutine(order: str, step: int) -> None:
     record("end", order, step)
 
 
-ship = app.task(name="ship")(in_coroutine if SETTINGS["is_async"] else in_thread)
+handler = in_coroutine if SETTINGS["is_async"] else in_thread
+app.task(name="ship")(handler)
+ship = producer_app.task(name="ship")(handler)
 
 
 def task_for(order):
@@ -57,13 +66,15 @@ def run_producer(number):
     if SETTINGS["is_async"]:
         asyncio.run(aproduce(number, lambda order, step: task_for(order).aenqueue(order, step)))
     else:
-        produce(number, lambda order, step: task_for(order).enqueue(order, step))
+        produce(number, lambda order, step: task_for(order).enqueue(order, step), QueueFull)
 
 
 if sys.argv[1] == "fill":
+    if SETTINGS["max_queued"]:
+        app.queue("default").configure(max_queued=SETTINGS["max_queued"])
     messages = [task_for(order).message(order, step) for order, step in backlog()]
     for start in range(0, len(messages), 1000):
-        app.enqueue_many(messages[start : start + 1000])
+        producer_app.enqueue_many(messages[start : start + 1000])
 else:
     with App(SETTINGS["url"]) as other_app:  # imports the worker and the driver once, before the forks
         other_app.task(name="unused", queue="unused")(task_duration)

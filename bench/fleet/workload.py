@@ -16,6 +16,7 @@ import sys
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 
 CUSTOMERS, STEPS_PER_ORDER = 1000, 3
 PR_SET_PDEATHSIG = 1
@@ -69,17 +70,20 @@ def _pauses() -> Iterator[float]:
         yield max(0, enqueue_at - now)
 
 
-def produce(number: int, enqueue: Callable[[str, int], object]) -> None:
-    """Enqueue one task at a time at random moments, as a web process does."""
+def produce(number: int, enqueue: Callable[[str, int], object], *rejections: type[Exception]) -> None:
+    """Enqueue one task at a time at random moments, as a web process does. A rejected task is offered again."""
     steps = _steps_of(number)
     enqueue(*next(steps))
+    step = next(steps)
     record("ready")
     while not _has_started():
         time.sleep(0.1)
     for pause in _pauses():
         time.sleep(pause)
         began = time.monotonic()
-        enqueue(*next(steps))
+        with suppress(*rejections):
+            enqueue(*step)
+            step = next(steps)
         record("enqueue", time.monotonic() - began)
 
 
@@ -116,11 +120,13 @@ def run_processes(run_worker: Callable[[int], None], run_producer: Callable[[int
     """Fork the workers and the producers, and return when one of them has failed."""
     gc.freeze()
     producers = range(0, SETTINGS["producers"], COROUTINES_PER_PROCESS if SETTINGS["is_async"] else 1)
-    for run, numbers in ((run_worker, range(SETTINGS["workers"])), (run_producer, producers)):
+    roles = (("worker", run_worker, range(SETTINGS["workers"])), ("producer", run_producer, producers))
+    for role, run, numbers in roles:
         for number in numbers:
             if not os.fork():
                 try:
                     _begin_session()
+                    record("process", role, os.getpid())
                     run(number)
                 finally:
                     traceback.print_exc()

@@ -63,13 +63,15 @@ FLEET = Section(
     "Many customers",
     "Sixteen producers enqueue 250 tasks a second singly, and sixteen workers with eight slots each run them. A round "
     "trip takes 1 ms, and a handler waits 50 to 500 ms. Each of 1,000 customers has orders of three tasks and a "
-    "limit. The workers on a backlog have four slots each. With ordered groups, each customer has one endless order "
+    "limit. The workers on a backlog have four slots each and handlers of at most 5 ms. "
+    "With ordered groups, each customer has one endless order "
     "and no limit, and producers and handlers are coroutines unless the row says otherwise. A library for Node.js runs "
     "in one process. Highest rates and overloads have the fleet of the previous table, with the stores in memory. "
     "The ratio in a row that names a library is taskmq's figure divided by that library's. In an "
-    "*overload*, the workers start less than 90% of the offered tasks. The rate then falls further, because [each "
-    "arrival takes the queue's lock](../docs/operation/capacity.md#overload), and the producers take CPU time from the "
-    "workers. Each figure is one run or one search.",
+    "*overload*, the workers start less than 90% of the offered tasks. The rate then falls further, because the "
+    "[arrivals take CPU time from the workers](../docs/operation/capacity.md#overload). The CPU time of an arrival is "
+    "that of one call in the producers and their connections, including a rejected call, and the CPU time of a start "
+    "is that of the workers and theirs. Each figure is one run or one search.",
     [
         "fleet --rounds=1 postgresql mariadb redis customers 4000",
         "fleet --rounds=1 postgresql backlog overload idle 3000",

@@ -17,7 +17,7 @@ from multiprocessing.synchronize import Barrier, Event
 
 import psycopg
 
-from bench.support.bottlenecks import check_proxy
+from bench.support.bottlenecks import check_proxy, check_slots
 from bench.support.common import Median, alternate, duration, fill, message, report, seconds
 from bench.support.cpu import Load, Rate
 from bench.support.stores import new_url, settle_down
@@ -31,6 +31,7 @@ from tests.support.counting_proxy import CountingProxy
 
 ROUNDS, PROCESSES, CUSTOMERS, TRANSACTIONS = 3, 4, 100, 12
 ROUND_TRIPS = (0.001, 0.005)
+SLOTS, HANDLER_TIME = 32, 0.005
 SLOW_DISK = "-c commit_delay=20000 -c commit_siblings=0"
 COLUMN = "PostgreSQL"
 SHAPES: dict[str, Callable[[int], Message]] = {
@@ -75,9 +76,9 @@ def _rate(store: Store, count: int) -> Rate:
 
 def _work(url: str, ready: Barrier, stop: Event) -> None:
     with App(url) as app:
-        app.task(name="h", queue="q")(lambda argument: time.sleep(0.005))
+        app.task(name="h", queue="q")(lambda argument: time.sleep(HANDLER_TIME))
         ready.wait()
-        with app.worker(concurrency=32):
+        with app.worker(concurrency=SLOTS):
             stop.wait()
 
 
@@ -99,7 +100,9 @@ def customers(tasks: int) -> None:
             fill(store, max(tasks, 10_000), lambda number: message(partition=str(number % CUSTOMERS)))
             settle_down("postgresql")
             with _running(_work, url, round_trip):
-                return _rate(store, tasks // 2)
+                rate = _rate(store, tasks // 2)
+        check_slots(rate, HANDLER_TIME, PROCESSES * SLOTS)
+        return rate
 
     for round_trip in ROUND_TRIPS:
         row = f"four workers and {CUSTOMERS} customers at {round_trip * 1000:g} ms"
