@@ -34,7 +34,7 @@ from tests.support.counting_proxy import CountingProxy
 STORES = ("redis", "postgresql", "mariadb")
 BUDGETS: dict[str, tuple[int | None, ...]] = {
     "encrypted argument": (1, 1, 1),
-    "debounce": (1, 7, 9),
+    "debounce": (1, 6, 8),
     "start of a chain": (2, 2, 4),
     "start of a fan-out": (2, 2, 4),
     "cancel": (2, 6, 6),

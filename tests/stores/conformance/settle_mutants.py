@@ -121,4 +121,4 @@ def keys_never_freed(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("replacing")
 def replaced_task_is_not_cancelled(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(replacing.control, "cancel", lambda *_, **__: {})
+    patch.setattr(replacing.control, "cancel_locked", lambda *_, **__: {})
