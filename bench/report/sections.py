@@ -157,6 +157,14 @@ SECTIONS = (
     COMPARISON,
     REALISTIC,
     Section(
+        "Fairness compared with Temporal",
+        "A large customer has enqueued 1,000 tasks of 0.1 s, and one worker has 16 slots. Ten small customers then "
+        "enqueue one task each. The CPU time is that of an empty task in all processes. Each side stores its tasks in "
+        "a SQLite file. Temporal runs standalone activities with fairness keys on its *development server*, which is "
+        "not tuned for speed. Each figure is one run.",
+        ["comparison.fairness 1000"],
+    ),
+    Section(
         "Production conditions",
         "A proxy adds the round-trip time. `commit_delay` imitates a disk that needs 20 ms for a flush. The open "
         "transaction is read-only, like a backup, and tasks are claimed eight at a time meanwhile. taskmq adapts to "
