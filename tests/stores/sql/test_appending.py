@@ -86,6 +86,15 @@ def test_max_queued_accepts_and_rejects_without_the_lock(producer, open_process,
     assert query(producer, "SELECT (SELECT count(*) FROM taskmq_tasks), count(*) FROM taskmq_keys") == [(5, 1)]
 
 
+def test_rejection_names_the_first_full_queue_of_the_batch(producer):
+    producer.configure_queues(dict.fromkeys("ab", QueueConfig(max_queued=1)), overwrite=True)
+    enqueue_all(producer, *(TASK.using(queue=name).message() for name in "ab"))
+    for names in ("ab", "ba"):
+        with pytest.raises(QueueFull) as full:
+            enqueue_all(producer, *(TASK.using(queue=name).message() for name in names))
+        assert full.value.queue == names[0]
+
+
 def heavy_messages(task=TASK):
     return [task.using(**ORDER).message("x" * (appending.HEAVY_BYTES // 100)) for _ in range(101)]
 
