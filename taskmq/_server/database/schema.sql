@@ -1,4 +1,4 @@
--- Written by `make schema` from taskmq/_server/database/tables.py, which says more about the tables.
+-- The server's tables, in the format of _stores/sql/schema/scripts.py. Every column needs a comment.
 
 CREATE TABLE IF NOT EXISTS taskmq_migrations (  -- migrations that were applied to this database
     version INTEGER NOT NULL,  -- number of the migration

@@ -1,10 +1,8 @@
-"""``make schema``: write the ``schema.sql`` of each ``tables.py``, in the format of ``schema/scripts.py``."""
+"""``make schema``: write the store's ``schema.sql`` from ``tables.py``, in the format of ``schema/scripts.py``."""
 
-import importlib
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 from sqlalchemy import Dialect, Index, Table
@@ -14,24 +12,18 @@ from sqlalchemy.schema import CreateIndex, CreateSequence, CreateTable
 
 import taskmq
 from taskmq._stores.sql.schema.scripts import translate_column
-from tests.stores.sql.tables import ENGINES
+from tests.stores.sql.tables import ENGINES, SEQUENCES, metadata
 
-PACKAGE = Path(taskmq.__file__).parent
-MODULES = {
-    "tests.stores.sql.tables": PACKAGE / "_stores/sql/schema",
-    "taskmq._server.database.tables": PACKAGE / "_server/database",
-}
-"""The modules that define tables, and the folders of their SQL files."""
-HEAD = "-- Written by `make schema` from {}.py, which says more about the tables."
+PATH = Path(taskmq.__file__).parent / "_stores/sql/schema/schema.sql"
+HEAD = "-- Written by `make schema` from tests/stores/sql/tables.py, which says more about the tables."
 
 
-def files(module: ModuleType) -> dict[Path, str]:
-    """Return the path and the content of the SQL file for a module's tables."""
-    paragraphs = [HEAD.format(module.__name__.replace(".", "/"))]
-    sequences = (CreateSequence(sequence, if_not_exists=True) for sequence in getattr(module, "SEQUENCES", ()))
-    paragraphs += [f"/* postgresql */ {element.compile(dialect=POSTGRESQL)};" for element in sequences]
-    paragraphs += ["\n".join(_paragraph(table)) for table in module.metadata.tables.values()]
-    return {MODULES[module.__name__] / "schema.sql": "\n\n".join(paragraphs) + "\n"}
+def build_script() -> str:
+    """Return the content of the SQL file."""
+    sequences = (CreateSequence(sequence, if_not_exists=True) for sequence in SEQUENCES)
+    paragraphs = [HEAD, *(f"/* postgresql */ {element.compile(dialect=POSTGRESQL)};" for element in sequences)]
+    paragraphs += ["\n".join(_paragraph(table)) for table in metadata.tables.values()]
+    return "\n\n".join(paragraphs) + "\n"
 
 
 def _paragraph(table: Table) -> Iterator[str]:
@@ -39,9 +31,6 @@ def _paragraph(table: Table) -> Iterator[str]:
     engines = [engine for engine in ENGINES if engine in table.info.get("engines", ENGINES)]
     definitions = {engine: _definitions(table, engine) for engine in engines}
     portable_columns = {text.split()[0]: text for text in _definitions(table, "postgresql")}
-    for text in _definitions(table, "mysql"):
-        if " COLLATE " in text:
-            portable_columns[text.split()[0]] = text.replace(" MEDIUMTEXT", " TEXT")
     for engine, texts in definitions.items():
         for position, text in enumerate(texts):
             portable_text = portable_columns.get(text.split()[0], text)
@@ -131,7 +120,6 @@ STORAGE = {
     "taskmq_queues": f"fillfactor=20, autovacuum_vacuum_threshold=200, {_HOT}",
     "taskmq_counts": f"fillfactor=20, autovacuum_vacuum_threshold=200, {_HOT}",
     "taskmq_count_deltas": f"fillfactor=20, autovacuum_vacuum_threshold=200, {_HOT}",
-    "taskmq_quotas": f"fillfactor=20, autovacuum_vacuum_threshold=200, {_HOT}",
     "taskmq_flows": f"fillfactor=70, autovacuum_vacuum_threshold=2000, {_HOT}",
     # A claim scans the dead tuples at the head of its ready list until they are vacuumed. Without vacuum, claims slowed
     # from 0.44 ms to 0.67 ms after a million tasks. With a vacuum every 10 s, they stayed at 0.38 ms.
@@ -194,6 +182,4 @@ def _for_mysql(table: Table, definitions: list[str]) -> list[str]:
 DIALECTS = {"sqlite": SQLITE, "postgresql": POSTGRESQL, "mysql": MYSQL}
 
 if __name__ == "__main__":
-    for name in MODULES:
-        for path, text in files(importlib.import_module(name)).items():
-            path.write_text(text, encoding="utf-8")
+    PATH.write_text(build_script(), encoding="utf-8")

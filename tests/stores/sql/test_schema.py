@@ -1,21 +1,26 @@
-"""The generated SQL files are current, and the stores work without SQLAlchemy."""
+"""The generated SQL file is current, and the stores work without SQLAlchemy."""
 
-import importlib
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.stores.sql.make_schema import MODULES, files
+from taskmq._server.database import tables
+from taskmq._stores.sql.schema.contents import read_contents
+from taskmq._stores.sql.schema.scripts import read_script
+from tests.stores.sql.make_schema import PATH, build_script
 from tests.unit.server.databases import KINDS, database
 
 
-@pytest.mark.parametrize("module", MODULES)
-def test_sql_files_match_table_definitions(module: str) -> None:
-    """Run ``make schema`` after changing a ``tables.py``."""
-    for path, text in files(importlib.import_module(module)).items():
-        assert path.read_text() == text, f"{path} is not of today's tables: make schema"
+def test_sql_file_matches_the_table_definitions() -> None:
+    assert PATH.read_text() == build_script(), "run make schema after changing tables.py"
+
+
+def test_server_knows_every_column_of_its_tables() -> None:
+    statements = read_script(Path(tables.__file__).parent, "sqlite", "")
+    names = {name for table in tables.metadata.tables.values() for name in (table.name, *map(str, table.columns))}
+    assert names == set(read_contents("sqlite", statements).data)
 
 
 WITHOUT = """
