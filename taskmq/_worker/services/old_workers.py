@@ -2,9 +2,9 @@
 
 import logging
 
+from taskmq._operate.actions.customer_records import has_budgets
 from taskmq._stores.base import Store
 from taskmq._stores.common.customers import workers_ignoring_budgets
-lazy from taskmq._operate.actions.customer_records import has_budgets
 
 log = logging.getLogger("taskmq.worker")
 

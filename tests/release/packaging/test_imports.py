@@ -7,6 +7,7 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 
 import grimp
+import pytest
 
 
 def test_modules_have_no_import_cycles() -> None:
@@ -32,3 +33,26 @@ def test_app_with_one_handler_loads_at_most_130_modules():
         print(sum(name.partition(".")[0] == "taskmq" for name in sys.modules))
     """
     assert int(subprocess.check_output([sys.executable, "-c", code])) <= 130
+
+
+@pytest.mark.parametrize("module", ["taskmq._worker.worker", "taskmq._worker.pools.processes.child_main"])
+def test_worker_imports_at_its_start_what_handlers_use(module):
+    """A deployment may replace the package's files under a running worker."""
+    code = f"import sys, {module}; print(*sys.modules)"
+    loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True).split())
+    graph = grimp.build_graph("taskmq", cache_dir=None)
+    importers = ["taskmq.app", "taskmq.task", "taskmq.handle", "taskmq.logs", "taskmq._app.control_methods"]
+    needed = set().union(*map(graph.find_modules_directly_imported_by, importers))
+    assert {name for name in needed - loaded if not name.startswith("taskmq._worker.")} <= {
+        "taskmq._app.doctor",  # a child does not run it
+        "taskmq._app.enqueue_groups",  # it needs asyncio
+    }
+
+
+def test_worker_imports_at_its_start_what_its_services_and_its_exit_use():
+    code = "import sys, taskmq._worker.worker; print(*sys.modules)"
+    loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True).split())
+    graph = grimp.build_graph("taskmq", cache_dir=None)
+    services = graph.find_descendants("taskmq._worker.services") & loaded
+    needed = set().union(*map(graph.find_modules_directly_imported_by, services))
+    assert needed | {"taskmq._worker.lifecycle.process_exit"} <= loaded
