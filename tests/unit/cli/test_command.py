@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from taskmq._utils.extras import how_to_install
 from taskmq.cli import main
 from tests.support.sizes import every_nth_case
 from tests.unit.cli.project import Taskmq, tasks
@@ -137,3 +138,11 @@ def test_migrate_uses_the_configured_app_unless_a_url_is_configured(
 def test_migrate_sql_ignores_the_configured_app(taskmq: Taskmq, project: Path) -> None:
     (project / "pyproject.toml").write_text('[tool.taskmq]\napp = "missing:app"\n')
     assert taskmq("migrate", "sql").code == 0
+
+
+def test_missing_package_is_reported_without_the_lazy_import() -> None:
+    code = "import sys; sys.modules['jinja2'] = None; from taskmq.cli.main import main; main()"
+    command = [sys.executable, "-c", code, "web", "--url", "memory://"]
+    process = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    assert process.returncode == 2
+    assert process.stderr.endswith(f"which is not installed: {how_to_install('web')}\n")
