@@ -7,7 +7,6 @@ The modules that need asyncio stay lazy, because asyncio would slow the start of
 
 import taskmq._app.context.task_log
 import taskmq._app.enqueueing
-import taskmq._app.inbox.earlier_rows
 import taskmq._jobs.long_tasks.messages
 import taskmq._jobs.long_tasks.stored_log
 import taskmq._operate.actions.keys

@@ -43,9 +43,11 @@ def test_worker_imports_at_its_start_what_handlers_use(module):
     graph = grimp.build_graph("taskmq", cache_dir=None)
     importers = ["taskmq.app", "taskmq.task", "taskmq.handle", "taskmq.logs", "taskmq._app.control_methods"]
     needed = set().union(*map(graph.find_modules_directly_imported_by, importers))
+    assert loaded.isdisjoint({"asyncio", "sqlite3", "taskmq._stores.sql"})
     assert {name for name in needed - loaded if not name.startswith("taskmq._worker.")} <= {
         "taskmq._app.doctor",  # a child does not run it
         "taskmq._app.enqueue_groups",  # it needs asyncio
+        "taskmq._app.inbox.earlier_rows",  # it is loaded only for an inbox
     }
 
 
