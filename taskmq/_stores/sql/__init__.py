@@ -2,7 +2,7 @@
 
 * ``store``: runs each operation as one short transaction.
 * ``operations``: one module for each feature, with its logic and its portable SQL.
-* ``engine`` and ``session``: the interfaces that each database implements. ``base_session`` has defaults.
+* ``engine`` and ``session``: the interfaces that each database implements.
 * ``rows``: the records that pass between operations and engines.
 * ``schema``: tables and migrations.
 * ``statements``: the dialect, and SQL that several features share.

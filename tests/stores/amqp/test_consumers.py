@@ -126,7 +126,7 @@ def test_alarm_delays_the_return_of_prefetched_tasks_and_repeats_none(kit, monke
     server.alarm("memory", True)
     try:
         claimed = kit.claim(LARGE_CLAIM + 1)
-        until(lambda: store._publish_link._blocked, "the worker does not try to publish crash guards")
+        until(lambda: store._publish_link.is_blocked, "the worker does not try to publish crash guards")
         time.sleep(0.6)  # longer than the timeout of that enqueue
         kit.ack(*claimed[1:])
     finally:

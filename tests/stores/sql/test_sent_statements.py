@@ -11,7 +11,7 @@ import pytest
 
 from taskmq import App
 from taskmq._stores.base import Claim, Settle, Settlement
-from taskmq._stores.sql.postgresql import call_statements, fast_statements, pipeline, prefetch_statements, statements
+from taskmq._stores.sql.postgresql import fast_statements, pipeline, prefetch_statements, statements
 from taskmq.outcome import Ack
 from tests.stores.sql.fleet_kit import add_live_worker
 from tests.stores.sql.sql_layout import format_sql
@@ -31,7 +31,7 @@ HEADER = f"""-- The statements that PostgreSQL receives for one enqueue and one 
 KINDS = {"a plain task": {}, "a task with a customer and an order": {"partition": "acme", "ordered_by": "acme/7"}}
 SOURCES = {
     text: f"{module.__name__.rpartition('.')[2]}.{name}"
-    for module in (call_statements, fast_statements, prefetch_statements, statements)
+    for module in (fast_statements, prefetch_statements, statements)
     for name, text in vars(module).items()
     if isinstance(text, str) and not name.startswith("_")
 }
