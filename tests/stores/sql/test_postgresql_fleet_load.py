@@ -3,6 +3,7 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from unittest.mock import Mock, call
 
 import psycopg
 import pytest
@@ -65,6 +66,19 @@ def test_busy_worker_stops_listening_until_its_next_wait(producer, server):
         until(engine._is_notified)
         until(notify)
         assert engine._listener._unused_counts[engine._channel] == listener.MAX_UNUSED_NOTIFICATIONS
+
+
+def test_notification_that_arrives_with_the_unlisten_of_another_channel_is_delivered(producer, server, monkeypatch):
+    monkeypatch.setattr(listener, "MAX_UNUSED_NOTIFICATIONS", 1)
+    subscriber, idle, busy = producer._engine._listener, Mock(has_sleepers=True), Mock(has_sleepers=False)
+    subscriber.ping_interval = 600  # a ping would deliver the notification too
+    subscriber.listen("idle", idle)
+    subscriber.listen("busy", busy)
+    until(lambda: idle.signal.called and busy.signal.called)
+    busy.signal = lambda: server.execute("NOTIFY idle, 'other q'")  # the last call before UNLISTEN
+    server.execute("NOTIFY busy, 'other q'")
+    until(lambda: call({"q"}) in idle.signal.call_args_list)
+    assert not subscriber.is_listening("busy")
 
 
 def test_waiter_sleeps_although_a_full_queue_has_a_due_task(producer, monkeypatch):
