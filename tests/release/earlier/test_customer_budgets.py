@@ -61,3 +61,12 @@ def test_worker_of_the_last_release_that_starts_later_is_reported(store, release
         assert app.queue("default").stats().config == QueueConfig(weight=3, partition_budget=BUDGET)
         app.store.follow_apps({"default": QueueConfig()})  # the budget is still the app's, and not an operator's
         assert (app.store.restore_budgets(), app.queue("default").stats().config.partition_budget) == ([], None)
+
+
+def test_budget_that_the_app_no_longer_declares_is_not_restored(release_folder, tmp_path):
+    url = STORES["redis"](tmp_path)
+    with App(url) as app:
+        app.store.follow_apps({"default": QueueConfig(partition_budget=BUDGET)})
+        Deployment("old", release_folder, url, tmp_path).run("taskmq", "queue", "configure", "default", "--weight", "3")
+        app.store.follow_apps({"default": QueueConfig()})
+        assert (app.store.restore_budgets(), app.queue("default").stats().config) == ([], QueueConfig(weight=3))
