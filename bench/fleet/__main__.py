@@ -4,10 +4,9 @@ python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rou
 
 The parts are customers, highest, backlog, overload, idle and peers. These run only if they are named: plain,
 highest-customers, share, coroutines and shedding. MILLISECONDS is the measured time of each run. With ``--against``,
-that git revision runs too.
-The ratio in a row that names a revision or a library is the working tree's figure divided by that
-row's. After each rate is the CPU time of a task in the producers, the workers and the store. With ``--durable``, the
-servers write to the disk of the temporary directory, and Redis has ``appendonly yes``.
+that git revision runs too. The ratio in a row that names a revision or a library is the working tree's figure divided
+by that row's. After each rate is the CPU time of a task in the producers, the workers and the store. With
+``--durable``, the servers write to the disk of the temporary directory, and Redis has ``appendonly yes``.
 A figure is marked as an overload if the workers fell behind the offered rate in at least half of its rounds.
 """
 
@@ -41,11 +40,12 @@ MEASURES: dict[str, tuple[str, Format]] = {
     "enqueue_time": ("enqueue", duration),
     "round_trips_per_task": ("round trips per task", "{:.1f}".format),
 }
+"""The label and the format of each reported field of ``Figures``."""
 COSTS: dict[str, tuple[str, Format]] = {
     "arrival_time": ("CPU time of an arrival", duration),
     "start_time": ("CPU time of a start", duration),
 }
-"""The label and the format of each reported field of ``Figures``."""
+"""Like ``MEASURES``, for the fields that only the runs of an overload report."""
 FIRST_RATES = {"sqlite": 600, "redis": 4500, "postgresql": 1300, "mariadb": 600}
 FIRST_PEER_RATES = {"graphile-worker": 400, "procrastinate": 400, "groupmq": 9000}
 """The rates with which the search for the highest one begins."""
