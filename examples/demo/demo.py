@@ -29,12 +29,12 @@ def main() -> int:
     parser.add_argument("--out", metavar="DIR", type=Path, default=Path("build/demo"), help="[build/demo]")
     folder = parser.parse_args().out.resolve()
     folder.mkdir(parents=True, exist_ok=True)
-    print(f"One customer enqueues {FLOOD_SIZE} orders. Three small customers then enqueue one order each.")
+    print(f"One customer enqueues {FLOOD_SIZE} parcels. Three small customers then enqueue one parcel each.")
     print(f"{WORKER_COUNT} workers with {SLOT_COUNT} slots in all run this twice on SQLite, in about 10 seconds.\n")
     runs = [run_workload(folder, with_customers=with_customers) for with_customers in (False, True)]
     print(*compare(runs), "", sep="\n")
     faults = [f"FAULT: {run.title}: {fault}" for run in runs for fault in run.find_faults()]
-    print(*faults or [f"The steps of each order ran in sequence: {', '.join(STEPS)}."], sep="\n")
+    print(*faults or [f"The steps of each parcel ran in sequence: {', '.join(STEPS)}."], sep="\n")
     print("The second run differs only by partition=customer, in examples/demo/shop.py.")
     picture = folder / "timeline.svg"
     picture.write_text(draw(runs), encoding="utf-8")
@@ -88,7 +88,7 @@ def print_next_commands(database: Path) -> None:
         for file in (Path(sys.executable).with_name("taskmq"), database)
     )
     print("What to try next:")
-    for arguments in ("web", "status", "failed list", "task list --partition acme"):
+    for arguments in ("web", "status", "failed list", "task list --partition bolt"):
         print(f"  {program} {arguments} --url sqlite:///{path}")
 
 

@@ -16,7 +16,7 @@ COLORS = {
     "charge": "#c8372d",
 }
 LABELS = {
-    LARGE_CUSTOMER: f"{LARGE_CUSTOMER}: {FLOOD_SIZE} orders",
+    LARGE_CUSTOMER: f"{LARGE_CUSTOMER}: {FLOOD_SIZE} parcels",
     "alert": "urgent alert",
     "charge": "payment with retries",
 }

@@ -83,7 +83,7 @@ def compare(runs: Sequence[Run]) -> Iterator[str]:
     rows = {
         "": [run.title for run in runs],
         **{f"{name} waited": [f"{run.wait_of(name):.2f} s" for run in runs] for name in SMALL_CUSTOMERS},
-        f"{LARGE_CUSTOMER}'s {FLOOD_SIZE} orders took": [
+        f"{LARGE_CUSTOMER}'s {FLOOD_SIZE} parcels took": [
             f"{run.attempts_of(LARGE_CUSTOMER)[-1].ended_at:.2f} s" for run in runs
         ],
         "an alert of priority 9 waited": [f"{run.wait_of('alert'):.2f} s" for run in runs],

@@ -1,4 +1,4 @@
-"""A service that ships the orders of several customers. ``TASKMQ_URL`` names its store."""
+"""A service that ships the parcels of several customers. ``TASKMQ_URL`` names its store."""
 
 import sys
 import time
@@ -7,13 +7,13 @@ from taskmq import App, Retry
 
 app = App()
 
-LARGE_CUSTOMER, FLOOD_SIZE = "giant", 150
-SMALL_CUSTOMERS = ("acme", "bolt", "cask")
+LARGE_CUSTOMER, FLOOD_SIZE = "acme", 150
+SMALL_CUSTOMERS = ("bolt", "crest", "dune")
 STEPS = ("pack", "label", "send")
 
 
 @app.task
-def ship(customer: str, order: int, step: str) -> None:
+def ship(customer: str, parcel: int, step: str) -> None:
     time.sleep(0.1)
 
 
@@ -29,20 +29,20 @@ def charge(card: str) -> None:
 
 
 def enqueue_workload(*, with_customers: bool) -> None:
-    """Enqueue a flood of orders, and then one order of each small customer, a failing payment and an alert."""
+    """Enqueue a flood of parcels, and then one parcel of each small customer, a failing payment and an alert."""
 
-    def enqueue_orders(customer: str, count: int, steps: tuple[str, ...]) -> None:
+    def enqueue_parcels(customer: str, count: int, steps: tuple[str, ...]) -> None:
         partition = customer if with_customers else None  # the only difference between the two runs
         app.enqueue_many(
-            ship.using(partition=partition, ordered_by=f"{customer}/{order}").message(customer, order, step)
-            for order in range(count)
+            ship.using(partition=partition, ordered_by=f"{customer}/{parcel}").message(customer, parcel, step)
+            for parcel in range(count)
             for step in steps
         )
 
-    enqueue_orders(LARGE_CUSTOMER, FLOOD_SIZE, ("send",))
+    enqueue_parcels(LARGE_CUSTOMER, FLOOD_SIZE, ("send",))
     for customer in SMALL_CUSTOMERS:
         time.sleep(0.4)
-        enqueue_orders(customer, 1, STEPS)
+        enqueue_parcels(customer, 1, STEPS)
     charge.enqueue("4000-0000")
     time.sleep(0.4)
     alert.enqueue("the freezer is warm")

@@ -21,7 +21,7 @@ def test_demo_and_suggested_commands_run(tmp_path: Path) -> None:
     output = subprocess.check_output(command, cwd=ROOT, text=True, timeout=200)
     assert (tmp_path / "timeline.svg").resolve().as_uri() in output
     picture = ElementTree.parse(tmp_path / "timeline.svg").getroot()
-    assert len(picture.findall(f"{SVG}rect[@fill='{COLORS['giant']}']")) == 2 * FLOOD_SIZE + 1  # with the legend
+    assert len(picture.findall(f"{SVG}rect[@fill='{COLORS['acme']}']")) == 2 * FLOOD_SIZE + 1  # with the legend
     texts = picture.findall(f"{SVG}text")
     for customer in SMALL_CUSTOMERS:
         (waits,) = re.findall(rf"{customer} waited +(\S+ s) +(\S+ s)", output)
@@ -45,15 +45,15 @@ def test_demo_and_suggested_commands_run(tmp_path: Path) -> None:
     [
         (0, {"started_at": 100}, "while alert waited"),
         (1, {"owner": "other"}, "three attempts"),
-        (4, {"ended_at": 100}, "acme did not run in sequence"),
-        (4, {"step": "send"}, "acme did not run in sequence"),
-        (4, {"started_at": 100}, "while acme waited"),
+        (4, {"ended_at": 100}, "bolt did not run in sequence"),
+        (4, {"step": "send"}, "bolt did not run in sequence"),
+        (4, {"started_at": 100}, "while bolt waited"),
         (-1, {"owner": "other"}, "149 of the flood's"),
     ],
 )
 def test_broken_promise_is_reported(position, changes, fault):
     calls = [("alert", ""), *[("charge", "")] * 3, *((name, step) for name in SMALL_CUSTOMERS for step in STEPS)]
-    calls += [("giant", "send")] * FLOOD_SIZE
+    calls += [("acme", "send")] * FLOOD_SIZE
     attempts = [Attempt(*call, 0, 0, time, time + 1) for time, call in enumerate(calls)]
     assert [*Run(True, attempts).find_faults()] == []
     attempts[position] = attempts[position]._replace(**changes)
