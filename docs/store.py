@@ -17,6 +17,7 @@ OTHERS = {
     "seq": "the number of tasks that have been enqueued",
     "queues": "ZSET of the queues by number",
     "lock:<name>": "the holder of a named lock, such as the one for maintenance",
+    "budgetconf:<q>": "a copy of a queue's settings that have a budget, because version 2 rewrites them without it",
     "samples": "samples of the queues' counts, for the dashboard's charts",
     "rebuild": "the token of a rebuild of the tag index that is in progress",
 }

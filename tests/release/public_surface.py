@@ -132,6 +132,8 @@ def _metrics_and_loggers() -> Iterator[str]:
                 function = ast.unparse(call.func)
                 if function.endswith("getLogger"):
                     yield f"logger {name}"
+                elif function == "by_queue":  # a gauge whose only label is the queue
+                    yield f"metric {name} ('queue',)"
                 elif re.search("Counter|[Gg]auge|Histogram", function):
                     values = [*call.args[2:], *(keyword.value for keyword in call.keywords)]
                     labels = [ast.unparse(value) for value in values if isinstance(value, ast.List | ast.Tuple)]

@@ -13,8 +13,7 @@ from textwrap import dedent
 import taskmq
 from tests.release.public_surface import PACKAGE, public_modules
 
-PUBLIC_MODULES = {*public_modules(), "taskmq.cli.main", "taskmq.outcome"}
-"""Hooks receive the classes of ``taskmq.outcome``."""
+PUBLIC_MODULES = {*public_modules(), "taskmq.cli.main"}
 PUBLIC_NAMES = {*taskmq.__all__, "Envelope", "encode", "new_id", "Moment", "SECOND"}
 """The names that are public in any module. Stores need the last five to build a message."""
 WORDING_PARAMETERS = (
