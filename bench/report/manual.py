@@ -12,23 +12,22 @@ from bench.report.tables import format_table, read_cells
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS, PAGE = ROOT / "bench/results.md", ROOT / "docs/reference/benchmarks.md"
 STORES = ("SQLite", "Redis", "PostgreSQL", "MariaDB")
+SAME_WORK = " with the same work"
 
 TEXT = """\
 # Benchmarks
 
-This page answers four common questions. Compare figures only within one table.
+The first table shows how fast taskmq is on a real disk. In the others, the files of PostgreSQL and MariaDB are in
+memory, and Redis has no persistence. Compare figures only within one table.
 
-In each measurement, the producers, the workers and the store shared two cores. Unless a section says otherwise,
-the files of PostgreSQL and MariaDB were in memory, and Redis had no persistence.
-Single calls are slower with a real disk or across a network.
-
-[All results](../../bench/results.md) has the other tables, the ranges, the machine and the method.
+The producers, the workers and the store shared two cores, with {versions}.
+[All results](../../bench/results.md) has the other tables, the ranges and the method.
 
 ## Highest rates
 
 *How many tasks can one queue run?* {highest_method}
 In the second row, each task belongs to one of 1,000 customers, and has an order and a limit
-(`python -m bench.fleet`).
+(`python -m bench.fleet --durable`).
 
 {highest}
 
@@ -51,30 +50,27 @@ for less than a second.
 ## Other libraries
 
 *Is taskmq as fast as the alternatives?* One worker with 64 slots runs handlers that wait for {handler_time}.
+It works on a backlog, so the rates exclude enqueueing.
+All rows do the same work, except those with keys and orders.
 The start latency is the median time from `enqueue()` to the handler, at 200 tasks a second
 (`python -m bench.comparison.realistic`).
 
 {realistic}
 
-On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, pgqueuer runs more and starts them
-sooner, but it keeps no order. Without keys and orders, taskmq's rate is slightly higher than pgqueuer's. Single
-enqueues are faster with pgqueuer, and about as fast with huey on Redis. On SQLite, they are faster with huey
-without a flush to disk, and slightly faster with the unrelated taskmq-py if both flush.
+On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, it runs slightly more than pgqueuer, but
+starts them later. Single enqueues are faster with pgqueuer, and about as fast with huey on Redis. On SQLite, they are
+faster with huey without a flush to disk, and slightly faster with the unrelated taskmq-py if both flush.
 
 ## Ordered tasks
 
 *How does taskmq compare with other queues that keep an order?* Each of 1,000 customers has one endless
-sequence of tasks. The table has the highest rate (`python -m bench.fleet`).
+order. Unlike in the first table, producers and handlers are coroutines,
+whose enqueues share their round trips (`python -m bench.fleet`).
 
 {groups}
 
 taskmq is faster than graphile-worker and Procrastinate, and slower than GroupMQ, which runs on Node.js.
-Producers and handlers are coroutines here, so concurrent enqueues share their round trips.
-
-## See also
-
-* [Capacity planning](../operation/capacity.md): estimate what your own deployment needs.
-* `taskmq bench` measures your own store.
+To size your own deployment, read [Capacity planning](../operation/capacity.md) and run `taskmq bench`.
 """
 """The conclusions are written by hand. Tests compare them with the figures."""
 
@@ -99,6 +95,14 @@ def _select(results: str, title: str, rows: Mapping[str, str], columns: Mapping[
     return format_table([["", *columns.values()], *lines])
 
 
+def _label_libraries(results: str) -> dict[str, str]:
+    """Return labels for the rows with the same work, and for taskmq's rows with keys and orders."""
+    rows = [cell.row for cell in read_cells(results, "A realistic workload")]
+    same_work = {row: row.removesuffix(SAME_WORK) for row in rows if row.endswith(SAME_WORK)}
+    own_rows = [f"taskmq, {store}" for store in STORES]
+    return same_work | {row: f"{row}, with keys and orders" for row in rows if row in own_rows}
+
+
 def page_text(results: str) -> str:
     """Return the manual's page, given the text of ``bench/results.md``."""
     stores = {name: name for name in STORES}
@@ -111,14 +115,14 @@ def page_text(results: str) -> str:
         "fan-out: longest wait": "A handler returns them as steps",
         "cancel: longest wait": "They are being cancelled",
     }
-    libraries = {cell.row: cell.row for cell in read_cells(results, "A realistic workload")}
-    libraries = {row: label for row, label in libraries.items() if row.rpartition(", ")[2] in STORES}
+    libraries = _label_libraries(results)
     measures = {"throughput": "Throughput", "median start latency": "Start latency"}
     groups = {"ordered groups: highest throughput": "taskmq"} | {
         f"ordered groups: highest throughput, {name.lower()}": name
         for name in ("graphile-worker", "Procrastinate", "GroupMQ")
     }
     return TEXT.format(
+        versions=" on ".join(re.findall(r"It ran (taskmq \S+), (Python \d+\.\d+)", results)[0]),
         highest_method=_introduction(results, "Highest rates"),
         handler_time=re.findall(r"Handlers wait (\d+ ms)", _introduction(results, "A realistic workload"))[0],
         highest=_select(results, "Highest rates", highest, servers),

@@ -26,6 +26,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+import taskmq
 from bench.comparison.others import WAYS
 from bench.report import manual
 from bench.report.chart import bar_chart
@@ -115,14 +116,18 @@ def machine() -> str:
 
 
 def versions() -> str:
-    """List the versions of Python and of the installed servers."""
+    """List the versions of taskmq, Python and the installed servers."""
     postgres = programs()
     servers = {
         "Redis": binary(),
         "PostgreSQL": postgres and postgres / "postgres",
         "MariaDB": shutil.which("mariadbd") or shutil.which("mariadbd", path="/usr/sbin"),
     }
-    version_texts = [f"Python {platform.python_version()}", f"SQLite {sqlite3.sqlite_version}"]
+    version_texts = [
+        f"taskmq {taskmq.__version__}",
+        f"Python {platform.python_version()}",
+        f"SQLite {sqlite3.sqlite_version}",
+    ]
     for name, program in servers.items():
         if program:
             printed = subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout
@@ -141,7 +146,8 @@ def section_text(section: Section, output: Output) -> str:
     """Return a section with its table, whose corner names the scripts that measured it."""
     cells = {(cell.row, cell.column): cell.text for cell in _cells(output)}
     rows, columns = (list(dict.fromkeys(key[side] for key in cells)) for side in (0, 1))
-    scripts = dict.fromkeys(command.split()[0] for command in section.commands)
+    flag = " --durable" if all("--durable" in command for command in section.commands) else ""
+    scripts = dict.fromkeys(command.split()[0] + flag for command in section.commands)
     table = [[", ".join(f"`python -m bench.{script}`" for script in scripts), *columns]]
     table += [[row, *(cells.get((row, column), "") for column in columns)] for row in rows]
     omissions = "\n".join(f"* {text}" for text in dict.fromkeys(text for text in output if isinstance(text, str)))

@@ -127,6 +127,22 @@ def test_conclusions_on_rates_and_floods_hold() -> None:
     assert rates["taskmq", "Redis"] < rates["GroupMQ", "Redis"]
 
 
+def test_conclusions_on_the_same_work_hold() -> None:
+    cells = read_cells(manual.PAGE.read_text(), "Other libraries")
+    figures = {(re.sub(r" [\d.]+", "", cell.row), cell.column): cell.value for cell in cells}
+    for library, store in [("celery", "Redis"), ("dramatiq", "Redis"), ("pgqueuer", "PostgreSQL")]:
+        assert figures[f"taskmq, {store}", "Throughput"] > figures[f"{library}, {store}", "Throughput"]
+    assert figures["taskmq, PostgreSQL", "Start latency"] > figures["pgqueuer, PostgreSQL", "Start latency"]
+
+
+def test_guides_state_the_published_costs_of_an_overload_and_of_the_celery_bridge() -> None:
+    results = manual.RESULTS.read_text()
+    (overload_ratio,) = re.findall(r"^\| twice that rate offered: throughput \|.*?([\d.]+) ×", results, re.MULTILINE)
+    (bridge_ratio,) = re.findall(r"^\| Celery, celery [\d.]+ \|.*?([\d.]+) ×", results, re.MULTILINE)
+    assert f"by about {1 - float(overload_ratio):.0%}" in PAGES["capacity.md"].read_text(), "update capacity.md"
+    assert f"{bridge_ratio} times" in PAGES["celery.md"].read_text(), "update celery.md"
+
+
 def test_published_summary_agrees_with_its_tables() -> None:
     columns = ratios(published_cells(sections.COMPARISON), published_cells(sections.REALISTIC))
     assert min(columns["one worker"].values()) > 1

@@ -56,7 +56,7 @@ class Delay(Feature):
 
 
 class OrderedPartition(Feature):
-    """Ordered partitions"""
+    """Orders"""
 
     page = "order.md"
     options = {"ordered_by": "orders"}
@@ -93,7 +93,7 @@ class LaterQueue(Feature):
 
 
 class ParallelPartition(Feature):
-    """Parallel partitions"""
+    """Customers"""
 
     page = "customers.md"
     options = {"partition": Partition("acme", max_running=2)}
@@ -775,7 +775,7 @@ class Replay(Feature):
 class Hold(Feature):
     """`on_dead="hold"`"""
 
-    page = "order.md#when-a-task-of-an-ordered-partition-fails"
+    page = "order.md#when-a-task-of-an-order-fails"
     own_task = "holder"
     queue_settings = {"on_dead": "hold"}
     options = {"ordered_by": "orders"}

@@ -10,8 +10,8 @@ from tests.system.pairs.features import FEATURES
 from tests.system.pairs.scenario import Feature
 
 PAGE = Path(__file__).parents[3] / "docs/operation/stores.md"
+SQL_STORES = ("sqlite", "postgresql", "mariadb")
 COLUMNS = {
-    "SQL": ("sqlite", "postgresql", "mariadb"),
     "Redis, Valkey, memory": ("redis", "redis-cluster", "memory"),
     "RabbitMQ": ("rabbitmq", "rabbitmq-state"),
     "Server": ("server",),
@@ -37,6 +37,7 @@ def _stores_table() -> str:
     """List the features that every store has, and tabulate the others."""
     universal_features, rows = [], []
     for feature in FEATURES:
+        assert _cell(feature, SQL_STORES) == "yes", f"a SQL store lacks {feature.__name__}: give SQL a column"
         link = f"[{feature.__doc__}]({_link(feature.page)})"
         cells = [_cell(feature, stores) for stores in COLUMNS.values()]
         if set(cells) == {"yes"}:
