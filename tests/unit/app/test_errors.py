@@ -7,7 +7,8 @@ from taskmq import errors
 
 
 def tree() -> dict[str, type[Exception]]:
-    return {name: value for name, value in vars(errors).items() if isinstance(value, type)}
+    classes = {name: value for name, value in vars(errors).items() if isinstance(value, type)}
+    return {name: value for name, value in classes.items() if value.__module__ == errors.__name__}
 
 
 def test_every_error_is_a_taskmq_error() -> None:
