@@ -74,8 +74,8 @@ def test_warnings_use_the_syntax_of_repository_browsers() -> None:
 
 
 def test_manual_stays_within_its_length() -> None:
-    texts = [MARKDOWN[name] for name, path in PAGES.items() if path.parent.name in USER_FOLDERS]
-    assert sum(len(text.split()) for text in texts) <= MAX_WORDS
+    page_texts = [MARKDOWN[name] for name, path in PAGES.items() if path.parent.name in USER_FOLDERS]
+    assert sum(len(text.split()) for text in page_texts) <= MAX_WORDS
 
 
 def test_manual_has_few_warnings() -> None:

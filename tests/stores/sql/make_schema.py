@@ -31,10 +31,10 @@ def _paragraph(table: Table) -> Iterator[str]:
     engines = [engine for engine in ENGINES if engine in table.info.get("engines", ENGINES)]
     definitions = {engine: _definitions(table, engine) for engine in engines}
     portable_columns = {text.split()[0]: text for text in _definitions(table, "postgresql")}
-    for engine, texts in definitions.items():
-        for position, text in enumerate(texts):
+    for engine, lines in definitions.items():
+        for position, text in enumerate(lines):
             portable_text = portable_columns.get(text.split()[0], text)
-            texts[position] = portable_text if translate_column(portable_text, engine) == text else text
+            lines[position] = portable_text if translate_column(portable_text, engine) == text else text
     yield f"{_prefix(engines, ENGINES)}CREATE TABLE IF NOT EXISTS {table.name} (  -- {table.comment}"
     for prefix, text in _merge(definitions):
         column = table.columns.get(text.split()[0])
@@ -70,8 +70,8 @@ def _compile(table: Table, engine: str) -> str:
 
 def _definitions(table: Table, engine: str) -> list[str]:
     """Return the columns and constraints of a table without their comments, and on MySQL its indexes."""
-    texts = [line.strip().removesuffix(",") for line in _compile(table, engine).splitlines() if line.startswith("\t")]
-    return _for_mysql(table, texts) if engine == "mysql" else texts
+    lines = [line.strip().removesuffix(",") for line in _compile(table, engine).splitlines() if line.startswith("\t")]
+    return _for_mysql(table, lines) if engine == "mysql" else lines
 
 
 def _statements(table: Table, engine: str) -> list[str]:
@@ -171,12 +171,12 @@ INDEXES = {
 
 def _for_mysql(table: Table, definitions: list[str]) -> list[str]:
     """Add the indexes, and write the attributes of each column in the order of the other engines."""
-    texts = [re.sub(r" COMMENT '([^']|'')*'", "", text).replace(" TEXT", " MEDIUMTEXT") for text in definitions]
-    texts = [re.sub(r"( NOT NULL)( DEFAULT \S+)", r"\2\1", text) for text in texts]
+    lines = [re.sub(r" COMMENT '([^']|'')*'", "", text).replace(" TEXT", " MEDIUMTEXT") for text in definitions]
+    lines = [re.sub(r"( NOT NULL)( DEFAULT \S+)", r"\2\1", text) for text in lines]
     if table.name == "taskmq_tasks":  # seq values come from taskmq_seqs
-        texts = [text.replace(" AUTO_INCREMENT", "") for text in texts]
+        lines = [text.replace(" AUTO_INCREMENT", "") for text in lines]
     default_indexes = [f"INDEX {index.name} ({', '.join(index.columns.keys())})" for index in _indexes(table, "mysql")]
-    return [*texts, *INDEXES.get(table.name, default_indexes)]
+    return [*lines, *INDEXES.get(table.name, default_indexes)]
 
 
 DIALECTS = {"sqlite": SQLITE, "postgresql": POSTGRESQL, "mysql": MYSQL}
