@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import operator
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -18,6 +19,7 @@ from taskmq import (
     MessageConflict,
     PayloadTooLarge,
     Retry,
+    TaskFailed,
     TaskFinished,
     TaskMQError,
     TaskNotFound,
@@ -42,6 +44,16 @@ class Payment:
 
 def charge(order: int) -> Payment:
     return Payment(Decimal(order), date(2027, 1, 2))
+
+
+@pytest.mark.simulated
+def test_attempt_does_not_wait_for_a_checkpoint_that_has_raised(app: App) -> None:
+    @app.task(retry=Retry(max_attempts=1))
+    def divide() -> float:
+        return current().checkpoint("quotient", operator.truediv, 1, 0)
+
+    with app.worker(), pytest.raises(TaskFailed, match="ZeroDivisionError"):
+        divide.enqueue().result(timeout=1)
 
 
 def test_order_is_charged_once_sleeps_and_waits_for_approval(app: App) -> None:
