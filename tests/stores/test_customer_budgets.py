@@ -6,8 +6,10 @@ from contextlib import closing
 import pytest
 
 from taskmq import App, Budget, ConfigError, InvalidArgument, Limit, QueueConfig
+from taskmq._operate.actions.customer_records import has_budgets
 from taskmq._stores.base import MAX_PAGE_SIZE, Claim, Settle, Settlement, WorkerInfo
 from taskmq._stores.common.inheritance import finish_inheritance
+from taskmq._worker.services import old_workers
 from taskmq.outcome import Ack, Defer, Retry, Yield
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
@@ -218,6 +220,26 @@ def test_workers_and_doctor_report_an_old_worker_only_while_a_customer_has_a_bud
             time.sleep(60)
         assert [record.levelname for record in caplog.records if "ignores the budgets" in record.message] == ["ERROR"]
         assert [finding.level for finding in app.doctor() if "budgets" in finding.text] == ["error"]
+
+
+@pytest.mark.simulated
+def test_slow_search_for_budgets_is_repeated_rarely(monkeypatch):
+    details = {"host": "h", "pid": 1, "queues": ["mail"], "pool": "solo", "concurrency": 1, "started_at": 0}
+    search_times = []
+
+    def search_slowly(store, queues):
+        search_times.append(time.monotonic())
+        time.sleep(0.3)
+        return has_budgets(store, queues)
+
+    monkeypatch.setattr(old_workers, "has_budgets", search_slowly)
+    with App("memory://") as app:
+        app.task(name="call")(lambda: None)
+        app.store.heartbeat(WorkerInfo(id="old", version="2.0.0", **details), 3600 * SECOND)
+        with app.worker(queues=["default"]):
+            time.sleep(560)
+    first_time, second_time = search_times
+    assert second_time - first_time > 299  # a thousand times as long as the search
 
 
 @pytest.mark.parametrize("budget", ["many", "0/d", "-5/d", "100/y", 100])
