@@ -9,6 +9,8 @@ from pathlib import Path
 import grimp
 import pytest
 
+from tests.release.public_surface import public_modules
+
 
 def test_modules_have_no_import_cycles() -> None:
     """Imports inside functions and under TYPE_CHECKING count too."""
@@ -23,6 +25,18 @@ def test_modules_have_no_import_cycles() -> None:
 def test_no_module_imports_a_test_file():
     pattern = re.compile(r"^ *from tests[\w.]*(\.| import )test_", re.MULTILINE)
     assert [path for path in Path(__file__).parents[2].rglob("*.py") if pattern.search(path.read_text("utf-8"))] == []
+
+
+def test_optional_modules_are_attributes_that_load_on_first_use():
+    code = """if True:
+        import inspect, sys, taskmq
+        inspect.getmembers(taskmq)
+        for name in "alembic celery client django metrics sentry trace web".split():
+            assert f"taskmq.{name}" not in sys.modules, name
+        for path in sys.argv[1:]:
+            assert eval(path).__name__ == path
+    """
+    subprocess.run([sys.executable, "-c", code, *public_modules()], check=True)
 
 
 def test_app_with_one_handler_loads_at_most_130_modules():
