@@ -1,5 +1,7 @@
 """The failures of a server's workers are reported like those of other workers."""
 
+import pytest
+
 from taskmq import App, Debounce, Retry, outcome
 from taskmq._stores.base import Claim, Extend, Renewal, Settle, Settlement
 from tests.support.signals import TIMEOUT
@@ -41,12 +43,13 @@ def test_debounced_call_is_superseded(tenant: Running) -> None:
         assert first.info().reason == "superseded"
 
 
-def test_scheduled_run_is_superseded(tenant: Running) -> None:
+@pytest.mark.parametrize("overlap", ["skip", "queue"])
+def test_scheduled_run_is_superseded(tenant: Running, overlap: str) -> None:
     policy = Retry(max_attempts=1000, cap="50ms", until_superseded=True)
     with App(tenant.url, credentials=tenant.credentials()) as app:
         app.task(name="load", queue="initial", retry=policy)(lambda payload: 1 // 0)
         task = {"queue": "initial", "handler": "load", "payload": 1}
-        definition = {"task": task, "trigger": {"type": "interval", "every_ms": 1000}, "overlap": "skip"}
+        definition = {"task": task, "trigger": {"type": "interval", "every_ms": 1000}, "overlap": overlap}
         response = tenant.http.post("/v1/schedules", json={"name": "load", "definition": definition})
         assert response.status_code == 201, response.text
         with app.worker():

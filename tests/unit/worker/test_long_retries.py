@@ -51,11 +51,12 @@ def test_an_outage_is_reported_once_and_without_its_message(caplog, policy):
     assert sum(record.levelno == logging.ERROR for record in caplog.records) == 1
 
 
+@pytest.mark.parametrize("overlap", ["skip", "queue"])
 @pytest.mark.parametrize("on_dead", ["hold", "continue"])
-def test_a_failing_run_is_superseded_by_the_next(on_dead, caplog):
+def test_a_failing_run_is_superseded_by_the_next(overlap, on_dead, caplog):
     app, ticks = make_app(queues={"default": QueueConfig(on_dead=on_dead)}), {}
 
-    @app.every("5m")
+    @app.every("5m", overlap=overlap)
     def load():
         if ticks.setdefault(current().tick, len(ticks)) == 0:
             fail()

@@ -233,10 +233,10 @@ def test_failing_customer_does_not_make_a_schedule_skip_the_others(options):
     assert len(runs) == 4
 
 
-def test_run_of_a_queueing_schedule_keeps_its_attempts():
+def test_run_of_a_schedule_that_skips_none_keeps_its_attempts():
     app = App()
 
-    @app.every("1m", overlap="queue")
+    @app.every("1m", overlap="queue", misfire="all")
     def bill():
         raise ConnectionError("the provider is down")
 
