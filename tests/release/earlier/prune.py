@@ -37,6 +37,14 @@ SHARED_HELPERS = (
     *(f"tests/support/{name}.py" for name in _SERVERS),
 )
 """The modules that a release gets from the checkout, so that its tests keep their servers and simulated time."""
+_DJANGO_MODULES = {
+    "InvalidTask": "django.tasks.exceptions",
+    "TaskResultDoesNotExist": "django.tasks.exceptions",
+    "task_enqueued": "django.tasks.signals",
+    "task_finished": "django.tasks.signals",
+    "task_started": "django.tasks.signals",
+}
+"""The modules of the names that 2.0's tests import from ``taskmq.django.framework`` and ``django.tasks`` lacks."""
 _started_paths: set[Path] = set()
 """Ends the cycle in which a conftest.py imports a test module."""
 _SENTENCE = re.compile(r"[A-Za-z]{2}[,:;]? [a-z0-9]+[,:;]? \S|^[a-z]+ [a-z]+$| [a-z]+ $")
@@ -70,8 +78,19 @@ def drop_unchanged_tests(path: Path, current_path: Path) -> None:
 
 def prune_folder(root: Path) -> None:
     """Rewrite every module below ``root/tests``."""
-    for path in sorted(root.glob("tests/**/*.py")):
+    paths = sorted(root.glob("tests/**/*.py"))
+    for path in paths:
+        text = re.sub(r"from taskmq\.django\.framework import ([\w, ]+)", _import_from_django, path.read_text())
+        # With -Werror, a second run in the same process fails if a test has already imported one of pytest's plugins.
+        path.write_text(text.replace("runpytest_inprocess", "runpytest_subprocess"))
+    for path in paths:
         _prune(root, path)
+
+
+def _import_from_django(statement: re.Match[str]) -> str:
+    """Return imports of the same names from Django. They share one line, which may be part of a program in a string."""
+    names = statement[1].split(", ")
+    return "; ".join(f"from {_DJANGO_MODULES.get(name, 'django.tasks')} import {name}" for name in names)
 
 
 @cache
