@@ -54,8 +54,12 @@ class EarlierRows:
         self._idle_tables: list[InboxTable] = []
         self.close = finalize(self, _close_tables, self._idle_tables, os.getpid())
 
-    def convert(self, messages: Iterable[Message], connection: Any, *, only_checks: bool = False) -> None:
+    def convert(
+        self, messages: Iterable[Message], connection: Any, *, only_checks: bool = False, waits: bool = True
+    ) -> None:
         """Turn the rows that precede these messages into tasks. With ``only_checks``, only look for a rejected row.
+
+        Without ``waits``, raise ``UnconvertedRow`` instead of waiting for a worker.
 
         Raises:
             TaskMQError: A rejected row holds the order of a message.
@@ -67,7 +71,7 @@ class EarlierRows:
         store, ordered_messages = self._app._enqueue_store, [message for message in messages if is_affected(message)]
         if not ordered_messages or is_converting.get() or not store.facts.complete or self._app.config.eager:
             return
-        call = _Call(self._app, ordered_messages, only_checks=only_checks)
+        call = _Call(self._app, ordered_messages, only_checks=only_checks, waits=waits)
         if store.assumes_commit or store.name == "memory":
             self._convert_in_test(call, store, connection)
             return
@@ -126,7 +130,7 @@ class EarlierRows:
 
     def _convert_listed(self, call: _Call, table: InboxTable, entries: list[Entry], *, waits: bool = True) -> None:
         """Convert or wait for those of the listed rows that precede the call."""
-        max_wait = MAX_WAIT if waits else 0.0
+        max_wait = MAX_WAIT if waits and call.waits else 0.0
         row_ids, give_up_at = None, monotonic() + max_wait
         while (earlier_ids := self._find_earlier_ids(call, table, entries)) and not call.only_checks:
             if row_ids is not None and len(earlier_ids) < len(row_ids):
@@ -189,8 +193,8 @@ class EarlierRows:
 class _Call:
     """The rows that can precede some ordered messages. ``customers`` has their column's values, or is None."""
 
-    def __init__(self, app: InboxApp, messages: Collection[Message], *, only_checks: bool) -> None:
-        self.only_checks = only_checks
+    def __init__(self, app: InboxApp, messages: Collection[Message], *, only_checks: bool, waits: bool) -> None:
+        self.only_checks, self.waits = only_checks, waits
         self.scopes: set[Scope] = {scope for message in messages for scope in scopes_of(message)}
         customers = {message._customer or "" for message in messages}
         self.customers = None if "" in customers else ["", *sorted(customers)]

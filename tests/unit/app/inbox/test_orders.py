@@ -250,6 +250,44 @@ def test_call_raises_and_stores_nothing_if_a_row_stays(make_app, sender, monkeyp
     assert ([task.args[2] for task in app.tasks()], sender.errors()) == (["row"], [None, None])
 
 
+@on_sqlite
+def test_async_calls_that_wait_for_a_row_keep_their_sequence_and_delay_no_others(app, sender, monkeypatch):
+    monkeypatch.setattr(earlier_rows, "MAX_WAIT", 60.0)
+    publish, calls = declare(app)
+    sender.insert_many([("newer", [], "acme"), ("publish", ["bolt", 1, "row"], "bolt")])
+
+    async def enqueue():
+        waiting = asyncio.gather(*(publish.aenqueue("acme", 1, text) for text in "abc"))
+        others = publish.aenqueue("bolt", 1, "call"), publish.using(ordered_by=None).aenqueue("crest", 1, "call")
+        try:
+            await asyncio.wait_for(asyncio.gather(*others), 30)
+            assert not waiting.done()
+        finally:
+            sender.execute("DELETE FROM shop_inbox WHERE handler = 'newer'")
+            await waiting
+
+    asyncio.run(enqueue())
+    drain(app)
+    assert [call for call in calls if "acme" in call] == ["acme/1 a", "acme/1 b", "acme/1 c"]
+    assert [call for call in calls if "bolt" in call] == ["bolt/1 row", "bolt/1 call"]
+
+
+@on_sqlite
+def test_async_call_that_waits_in_vain_raises_alone(app, sender, monkeypatch):
+    monkeypatch.setattr(earlier_rows, "MAX_WAIT", 0.05)
+    publish, _ = declare(app)
+    sender.insert("newer", [], "acme")
+
+    async def enqueue():
+        return await asyncio.gather(
+            *(publish.aenqueue(name, 1, "") for name in ("acme", "bolt")), return_exceptions=True
+        )
+
+    error, handle = asyncio.run(enqueue())
+    assert isinstance(error, TransportUnavailable)
+    assert [task.id for task in app.tasks()] == [handle.id]
+
+
 @in_store
 def test_call_needs_no_table_but_a_usable_one(app, sender):
     publish, _ = declare(app)
