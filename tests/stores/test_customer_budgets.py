@@ -68,7 +68,7 @@ def test_last_task_overdraws_and_a_raised_plan_releases_the_others(service, opti
     explanation = service.app.why(handles[4].id)
     assert "acme has spent 1,200 of its budget of 1000/d" in explanation
     assert "the next task may start at" in explanation
-    assert "taskmq customer configure acme --budget" in explanation
+    assert f"taskmq customer configure acme --queue {handles[4].queue} --budget" in explanation
     service.app.customer("acme").configure(budget="1800/d")
     assert (service.drain(), service.spent("acme")) == (2, [1800])
     service.app.customer("acme").reset()

@@ -114,6 +114,19 @@ def test_command_of_why_changes_the_plan_of_the_customer(app, name):
     assert claim(app) == [handle.id]
 
 
+@pytest.mark.parametrize("source", ["why", "doctor"])
+def test_command_that_raises_a_budget_leaves_that_of_another_queue(app, source):
+    app.queue("default").configure(partition_budget="10/d")
+    app.customer(NAME, queue="mail").configure(budget="99999/m")
+    _, handle = [enqueue(app, limit=Limit(KEY, budget="900/d", cost=10)) for _ in range(2)]
+    assert len(claim(app, Ack())) == 1
+    text = app.why(handle.id) if source == "why" else "\n".join(finding.fix for finding in app.doctor())
+    (command,) = re.findall(r"taskmq customer configure .*--budget", text)
+    run(f"{command} 9000/d")
+    assert claim(app) == [handle.id]
+    assert [str(info.budget) for info in app.customer(NAME, queue="mail").info()] == ["99999 in 60 s"]
+
+
 @pytest.mark.parametrize("app", ["sqlite", "server"], indirect=True)
 @pytest.mark.parametrize("subcommand", ["release", "skip"])
 def test_command_for_a_failed_task_lets_its_order_continue(app, subcommand):
