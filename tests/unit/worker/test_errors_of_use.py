@@ -96,6 +96,30 @@ def test_other_errors_are_retried(app, error):
     assert run_for_an_hour(app, "sandbox", sale).attempt == 3
 
 
+@pytest.mark.parametrize("key_until", ["started", "finished"])
+def test_conflict_that_ends_with_another_task_is_retried(app, key_until):
+    charge = app.handlers["charge"].using(key_until=key_until)
+    sale = app.task(name="sale", queue="sales")(lambda: charge.enqueue(1, 20).id)
+    with Sandbox(app) as sandbox:
+        app.queue("default").pause()
+        charge.enqueue(1, 10)
+        handle = sale.enqueue()
+        sandbox.run("1m", raise_errors=False)
+        assert handle.state() is TaskState.RETRYING
+        app.queue("default").resume()
+        sandbox.run("1h", raise_errors=False)
+        assert app.handle(handle.result()).info().args == [1, 20]
+
+
+def test_conflict_with_the_running_task_is_not_retried(app):
+    @app.task(name="sync", key="sync", key_until="finished")
+    def sync(page: int = 1) -> None:
+        sync.enqueue(page + 1)
+
+    info = run_for_an_hour(app, "sandbox", sync)
+    assert (info.state, info.attempt, "IdempotencyConflict" in info.error) == (TaskState.FAILED, 1, True)
+
+
 def test_sandbox_lets_a_handler_wait_for_another_queue(app):
     sale = app.task(name="sale", queue="sales")(lambda: app.handlers["charge"].enqueue(1, 10).result())
     assert run_for_an_hour(app, "sandbox", sale).state is TaskState.SUCCEEDED
