@@ -12,16 +12,25 @@ import re
 import subprocess
 import sys
 import time
+import uuid
 from contextlib import ExitStack
 from pathlib import Path
 
 from bench.instructions.plain import HERE, checkout_of
-from bench.support.stores import new_url
 from tests.support.sql_servers import postgres_server
 
 FEW, MANY = 10, 50
 CALLS = ("enqueue", "lone-task", "debounce", "replace")
 COUNTED_CONNECTIONS = "SELECT pid FROM pg_stat_activity WHERE application_name='counted'"
+
+
+def create_store(checkout: Path) -> str:
+    """Return the URL of an empty store with the tables of this checkout, whose definitions are part of the cost."""
+    server, schema = postgres_server(), f"bench_{uuid.uuid4().hex}"
+    server.execute(f"CREATE SCHEMA {schema}")
+    command = [sys.executable, "-P", "-m", "taskmq", "migrate", "up", "--database", server.url(schema)]
+    subprocess.run(command, env=os.environ | {"PYTHONPATH": str(checkout)}, stdout=subprocess.DEVNULL, check=True)
+    return server.url(schema)
 
 
 def restart_under_valgrind() -> None:
@@ -63,7 +72,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with ExitStack() as stack:
         checkouts = [HERE, *([stack.enter_context(checkout_of(arguments.against))] if arguments.against else [])]
-        urls = {(call, checkout): new_url("postgresql") for call in arguments.calls or CALLS for checkout in checkouts}
+        urls = {(call, checkout): create_store(checkout) for call in arguments.calls or CALLS for checkout in checkouts}
         restart_under_valgrind()
         for call in arguments.calls or CALLS:
             figures = []
