@@ -114,9 +114,9 @@ VALUES = "1000000000000000, 'x', 999999, 1, 5, 1, 0, 'h', 1, '{}'"
 def test_row_without_priority_defaults_to_0(server: Running) -> None:
     with server.database.write() as connection:
         connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}) VALUES ({VALUES})"))
-        row = connection.execute(text("SELECT priority, dispatch_at FROM taskmq_tasks WHERE id='x'")).one()
+        row = connection.execute(text("SELECT priority, s1, s2 FROM taskmq_tasks WHERE id='x'")).one()
         connection.execute(text("DELETE FROM taskmq_tasks WHERE id='x'"))
-    assert tuple(row) == (0, 5)
+    assert tuple(row) == (0, 9, 0)  # the sort keys of the lowest priority
 
 
 @pytest.mark.parametrize("priority", [-1, 10])
@@ -125,11 +125,12 @@ def test_the_database_itself_refuses_a_priority_out_of_range(server: Running, pr
         connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}, priority) VALUES ({VALUES}, {priority})"))
 
 
-def test_dispatch_times_are_generated_and_read_only(server: Running) -> None:
+@pytest.mark.parametrize("name", ["s1", "s2"])
+def test_sort_keys_are_generated_and_read_only(server: Running, name: str) -> None:
     columns = {column["name"]: column for column in inspect(server.database.engine).get_columns("taskmq_tasks")}
-    assert columns["dispatch_at"]["computed"]["persisted"]
+    assert columns[name]["computed"]["persisted"]
     with pytest.raises(DBAPIError), server.database.engine.begin() as connection:
-        connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}, dispatch_at) VALUES ({VALUES}, 7)"))
+        connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}, {name}) VALUES ({VALUES}, 7)"))
 
 
 def test_ready_index_matches_claim_order(server: Running) -> None:
