@@ -11,7 +11,7 @@ from tests.support.sizes import extended
 from tests.support.waiting import until
 
 pytestmark = extended
-STEP = "add taskmq_tasks.dispatch_at as a plain column"
+STEP = "redefine taskmq_tasks.dispatch_at as a plain column"
 EXPRESSIONS = """
 SELECT conname FROM pg_constraint WHERE conrelid='taskmq_tasks'::regclass AND contype='c'
 UNION ALL SELECT attname FROM pg_attribute WHERE attrelid='taskmq_tasks'::regclass AND attgenerated<>'' ORDER BY 1
