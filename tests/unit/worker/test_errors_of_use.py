@@ -35,6 +35,10 @@ def conflict_in_group(charge):
         raise ExceptionGroup("several", [OSError(), error]) from None
 
 
+def conflict_in_one_call(charge):
+    charge._app.enqueue_many([charge.using(key_until="finished").message(1, amount) for amount in (10, 20)])
+
+
 def conflict_in_checkpoint(charge):
     current().using(retry=Retry(max_attempts=5)).checkpoint("charge", conflict_keys, charge)
 
@@ -42,6 +46,7 @@ def conflict_in_checkpoint(charge):
 MISTAKES = {
     "key": (conflict_keys, "IdempotencyConflict"),
     "group": (conflict_in_group, "ExceptionGroup"),
+    "one call": (conflict_in_one_call, "IdempotencyConflict"),
     "checkpoint": (conflict_in_checkpoint, "IdempotencyConflict"),
     "argument": (lambda charge: charge.enqueue("one", 10), "InvalidArgument"),
     "step": (lambda charge: charge.step(1, 10), "a step cannot keep the key of charge"),
