@@ -11,14 +11,14 @@ log = logging.getLogger("taskmq.worker")
 
 BUDGET_CHECK_INTERVAL = 60.0
 MAX_SEARCH_TIME_SHARE = 0.001
-"""The share of the time in which a worker may read all customers without finding a budget."""
+"""The largest share of its time that a worker spends on searches that find no budget."""
 
 
 def check_budgets(store: Store, *, is_leader: bool, search_at: float = 0.0) -> float:
     """Restore the budgets that version 2 has removed, and log an error while one of its workers ignores a budget.
 
-    Every worker calls this, because a worker of version 2 may hold the maintenance lease. The customers are read only
-    from the monotonic time ``search_at``. Return that time for the next call.
+    Every worker calls this, because a worker of version 2 may hold the maintenance lease. The search for a budget reads
+    all customers, so it is skipped before the monotonic time ``search_at``. Return ``search_at`` for the next call.
     """
     old_workers = workers_ignoring_budgets(store.workers())
     for queue in store.restore_budgets() if is_leader or old_workers else ():

@@ -258,9 +258,9 @@ def test_async_calls_that_wait_for_a_row_keep_their_sequence_and_delay_no_others
 
     async def enqueue():
         waiting = asyncio.gather(*(publish.aenqueue("acme", 1, text) for text in "abc"))
-        others = publish.aenqueue("bolt", 1, "call"), publish.using(ordered_by=None).aenqueue("crest", 1, "call")
+        other_calls = publish.aenqueue("bolt", 1, "call"), publish.using(ordered_by=None).aenqueue("crest", 1, "call")
         try:
-            await asyncio.wait_for(asyncio.gather(*others), 30)
+            await asyncio.wait_for(asyncio.gather(*other_calls), 30)
             assert not waiting.done()
         finally:
             sender.execute("DELETE FROM shop_inbox WHERE handler = 'newer'")
@@ -273,7 +273,7 @@ def test_async_calls_that_wait_for_a_row_keep_their_sequence_and_delay_no_others
 
 
 @on_sqlite
-def test_async_call_that_waits_in_vain_raises_alone(app, sender, monkeypatch):
+def test_async_call_whose_wait_times_out_raises_alone(app, sender, monkeypatch):
     monkeypatch.setattr(earlier_rows, "MAX_WAIT", 0.05)
     publish, _ = declare(app)
     sender.insert("newer", [], "acme")
