@@ -32,7 +32,7 @@ In the second row, each task belongs to one of 1,000 customers, and has an order
 {highest}
 
 Redis is the fastest store. The producers use much of the CPU time here, which hides a part of the cost of customers.
-A worker on a backlog loses [half to two thirds](../../bench/results.md#ordered-partitions) of its rate to
+A worker on a backlog loses [about half](../../bench/results.md#ordered-partitions) of its rate to
 orders, and [a saturated queue](../../bench/results.md#the-ceiling-of-one-queue) can lose more.
 For higher rates, enqueue in batches and [use several queues](../operation/capacity.md#many-customers-on-one-queue).
 
@@ -57,9 +57,8 @@ The start latency is the median time from `enqueue()` to the handler, at 200 tas
 
 {realistic}
 
-On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, it runs slightly more than pgqueuer, but
-starts them later. Single enqueues are faster with pgqueuer, and about as fast with huey on Redis. On SQLite, they are
-faster with huey without a flush to disk, and slightly faster with the unrelated taskmq-py if both flush.
+On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, it runs as many as pgqueuer, but
+needs a quarter more CPU time and starts them later. Single enqueues are faster with pgqueuer and with huey.
 
 ## Ordered tasks
 
@@ -69,7 +68,7 @@ whose enqueues share their round trips (`python -m bench.fleet`).
 
 {groups}
 
-taskmq is faster than graphile-worker and Procrastinate, and slower than GroupMQ, which runs on Node.js.
+taskmq is faster than graphile-worker and Procrastinate, and about as fast as GroupMQ, which runs on Node.js.
 To size your own deployment, read [Capacity planning](../operation/capacity.md) and run `taskmq bench`.
 """
 """The conclusions are written by hand. Tests compare them with the figures."""

@@ -124,14 +124,16 @@ def test_conclusions_on_rates_and_floods_hold() -> None:
     assert max(read_cells(page, "Highest rates"), key=lambda cell: cell.value).column == "Redis"
     rates = {(cell.row, cell.column): cell.value for cell in read_cells(page, "Ordered tasks")}
     assert rates["taskmq", "PostgreSQL"] == max(rate for (_, store), rate in rates.items() if store == "PostgreSQL")
-    assert rates["taskmq", "Redis"] < rates["GroupMQ", "Redis"]
+    assert rates["taskmq", "Redis"] == pytest.approx(rates["GroupMQ", "Redis"], rel=0.1)
 
 
 def test_conclusions_on_the_same_work_hold() -> None:
     cells = read_cells(manual.PAGE.read_text(), "Other libraries")
     figures = {(re.sub(r" [\d.]+", "", cell.row), cell.column): cell.value for cell in cells}
-    for library, store in [("celery", "Redis"), ("dramatiq", "Redis"), ("pgqueuer", "PostgreSQL")]:
-        assert figures[f"taskmq, {store}", "Throughput"] > figures[f"{library}, {store}", "Throughput"]
+    for library in ("celery", "dramatiq"):
+        assert figures["taskmq, Redis", "Throughput"] > figures[f"{library}, Redis", "Throughput"]
+    pgqueuer_rate = figures["pgqueuer, PostgreSQL", "Throughput"]
+    assert figures["taskmq, PostgreSQL", "Throughput"] == pytest.approx(pgqueuer_rate, rel=0.1)
     assert figures["taskmq, PostgreSQL", "Start latency"] > figures["pgqueuer, PostgreSQL", "Start latency"]
 
 
