@@ -198,16 +198,17 @@ def test_call_with_an_old_snapshot_follows_the_current_rows(app, sender):
 
 
 @pytest.mark.parametrize(
-    ("layout", "driver"), [("sqlite", "aiosqlite"), ("postgresql", "asyncpg"), ("mariadb", "aiomysql")]
+    ("layout", "scheme"),
+    [("sqlite", "sqlite+aiosqlite"), ("postgresql", "postgresql+asyncpg"), ("mariadb", "mysql+aiomysql")],
 )
-def test_async_transaction_converts_its_own_row(app, sender, driver):
+def test_async_transaction_converts_its_own_row(app, sender, scheme):
     publish, calls = declare(app)
     publish.enqueue("acme", 1, "first")
-    scheme, _, address = sender.url.partition(":")
-    arguments = {"server_settings": {"search_path": sender.location}} if driver == "asyncpg" else {}
+    address = sender.url.partition(":")[2]
+    arguments = {"server_settings": {"search_path": sender.location}} if "asyncpg" in scheme else {}
 
     async def send():
-        url = f"{scheme}+{driver}:{address.partition('&options')[0]}"
+        url = f"{scheme}:{address.partition('&options')[0]}"
         engine = create_async_engine(url, poolclass=NullPool, connect_args=arguments)
         async with engine.begin() as connection:
             await connection.exec_driver_sql(
