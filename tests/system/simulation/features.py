@@ -112,11 +112,12 @@ feature("ConcurrencyLimit", "limit")(lambda spec, random: spec.limit.update(key=
 feature("RateLimit", "limit")(lambda spec, random: spec.limit.update(key="rate", rate=RATE))
 
 
+async def report_cost(run, calls, attempt) -> None:
+    current().report_cost(COST + 5)
+
+
 @feature("Budget", "limit")
 def _budget(spec: TaskSpec, random: Random) -> None:
-    async def report_cost(run, calls, attempt) -> None:
-        current().report_cost(COST + 5)
-
     spec.limit.update(key="budget", budget=f"{BUDGET}/s", cost=COST)
     if random.random() < 0.5 and not spec.has("Batch"):
         spec.first_actions.append(report_cost)

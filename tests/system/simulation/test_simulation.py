@@ -32,6 +32,7 @@ REGRESSION_SEEDS = {
     938653481: "outages delay the creation of a schedule until its time has passed",
     938654674: "an outage delays the last events of a task until its worker's grace period has ended",
     435585826: "a task waits in its order behind a task whose customer is at its maximum",
+    77325560: "a task starts on the budget that a waiting task has returned",
 }
 
 

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterator
 
+from taskmq._handlers.control_flow import Defer, Suspended
 from tests.system.simulation.application import MAX_RUNNING, RATE
-from tests.system.simulation.features import BUDGET, COST
+from tests.system.simulation.features import BUDGET, COST, report_cost
 from tests.system.simulation.history import PROMPT_START_DELAY, Attempt, History
 
 
@@ -29,9 +30,18 @@ def no_rate_or_budget_is_exceeded(history: History) -> Iterator[str]:
         ("the rate of the queue", RATE.count, RATE.per, [item for item in starts if item.context.queue == "paced"]),
         ("the budget", BUDGET // COST, 1.0, [item for item in starts if item.spec.has("Budget")]),
     ):
-        for first, last in zip(attempts, attempts[count:], strict=False):
-            if last.started_at - first.started_at < period - PROMPT_START_DELAY:
+        is_budget = name == "the budget"
+        for index, last in enumerate(attempts):
+            counted_attempts = [item for item in attempts[:index] if not (is_budget and _is_refunded(item, last))]
+            first = counted_attempts[-count] if len(counted_attempts) >= count else None
+            if first and last.started_at - first.started_at < period - PROMPT_START_DELAY:
                 yield f"{name} allows {count} starts in a period, but there were more from {first} to {last}"
+
+
+def _is_refunded(attempt: Attempt, later_attempt: Attempt) -> bool:
+    """Return whether an attempt has ended before a later one, and costs nothing because it has only waited."""
+    has_only_waited = isinstance(attempt.error, Suspended | Defer) and report_cost not in attempt.spec.first_actions
+    return has_only_waited and attempt.ended_at <= later_attempt.started_at
 
 
 def nothing_paused_is_claimed(history: History) -> Iterator[str]:
