@@ -272,5 +272,4 @@ each user as a customer. The slots give loads of 30, 50 and 75%. This command co
 
 Of 407 of Celery 5.7.0's integration tests, 354 pass on a worker in its own process. Fourteen are skipped or expected \
 to fail, and 39 fail: 15 expect the worker in the test's process, 10 use protocol 1, 9 use rejected remote commands, \
-2 start `celery beat` or `celery worker`, one expects a duplicate message to run twice, one expects a single slot, and \
-one measures the memory of Celery's eager mode."""
+2 start `celery beat` or `celery worker`, 2 expect a single slot, and one expects a duplicate message to run twice."""
