@@ -35,7 +35,7 @@ from taskmq._utils.system.files import (
     unlock_file,
     use_utf8_output,
 )
-from taskmq._utils.system.own_process import anonymous_file, kill_own_group, kill_self, resident_memory
+from taskmq._utils.system.own_process import anonymous_file, kill_own_group, resident_memory
 from taskmq._utils.system.signals import (
     INTERRUPT_SIGNAL,
     QUIT_SIGNALS,
@@ -43,7 +43,6 @@ from taskmq._utils.system.signals import (
     add_signal_handler,
     block_signals,
     dump_stacks_on_signal,
-    fork_context,
     register_at_fork,
     remove_signal_handler,
 )

@@ -6,6 +6,9 @@ If the store enforces a limit exactly, the number of overlapping intervals can n
 """
 
 import gc
+import multiprocessing
+import os
+import signal
 import threading
 import time
 import warnings
@@ -42,10 +45,16 @@ def run_concurrently[T](count: int, job: Callable[[int], T]) -> list[T]:
         return list(pool.map(run, range(count)))
 
 
+def kill_self() -> None:
+    """End this forked process without any cleanup, as a crash would."""
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
 @contextmanager
 def children(kit: Kit, count: int, job: Job) -> Iterator[list[Connection]]:
     """Fork ``count`` processes that each open a store and start the job together. Yield their pipes."""
-    context = system.fork_context()  # the factory may be a lambda, which cannot be pickled
+    system.FORK.require()
+    context = multiprocessing.get_context("fork")  # the factory may be a lambda, which cannot be pickled
     barrier = context.Barrier(count)
 
     def run(pipe: Connection, number: int) -> None:

@@ -168,7 +168,7 @@ def _try_enqueue(store: Store, messages: list[Message]) -> bool:
 def crowd_keeps_a_pause(kit: Kit) -> None:
     """No claim that begins after a pause has returned gets a task (§8)."""
     kit.enqueue(*names("T", 400))
-    paused = system.fork_context().Event() if system.FORK.available else multiprocessing.Event()
+    paused = multiprocessing.get_context("fork" if system.FORK.available else None).Event()
     claim = claim_and_settle("q", rounds=1, depth=0)
 
     def work(store: Store, number: int) -> tuple[int, list[tuple[int, list[Hold]]]]:

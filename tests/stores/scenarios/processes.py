@@ -6,10 +6,9 @@ from multiprocessing.connection import Connection
 
 from taskmq._model.queue import Limit
 from taskmq._stores.base import Claim, Enqueue, Settle, Settlement, Store
-from taskmq._utils import system
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
-from tests.stores.scenarios.claimers import TIMEOUT, answer, answers, children
+from tests.stores.scenarios.claimers import TIMEOUT, answer, answers, children, kill_self
 from tests.stores.scenarios.kit import LEASE, Kit, names, needs
 
 
@@ -86,7 +85,7 @@ def processes_killed_lose_nothing(kit: Kit) -> None:
         deliveries = store.claim(Claim(queues=["q"], limit=3, worker="doomed")).deliveries
         store.settle(Settle(items=[Settlement(deliveries[0], Ack())]))
         pipe.send(None)
-        system.kill_self()
+        kill_self()
 
     answers(kit, 1, job)
     assert kit.states("T1", "T2") == [TaskState.SUCCEEDED, TaskState.RUNNING]
@@ -107,7 +106,7 @@ def processes_killed_free_their_slots(kit: Kit) -> None:
     def job(store: Store, pipe: Connection, number: int) -> None:
         deliveries = store.claim(Claim(queues=["q"], limit=9, worker="doomed")).deliveries
         pipe.send([delivery.id for delivery in deliveries])
-        system.kill_self()
+        kill_self()
 
     (claimed_ids,) = answers(kit, 1, job)
     assert sorted(kit.name(task_id) for task_id in claimed_ids) == ["L1", "P1", "X1"]

@@ -19,12 +19,11 @@ from taskmq._rules import schedule as policy
 from taskmq._rules.schedule import UNDECLARED_RETENTION, Cron, Definition, Interval, Once
 from taskmq._stores.base import Claim, Find, Store, WorkerInfo
 from taskmq._stores.values.scheduling import LookForDue, ScheduleRow, WriteSchedule
-from taskmq._utils import system
 from taskmq.errors import QueueFull
 from taskmq.outcome import Ack
 from taskmq.schedules import put
 from taskmq.state import TaskState
-from tests.stores.scenarios.claimers import children, run_claimers
+from tests.stores.scenarios.claimers import children, kill_self, run_claimers
 from tests.stores.scenarios.kit import SECOND, Kit, needs
 
 EACH_MINUTE, HOURLY = Cron("* * * * *"), Cron("0 * * * *")
@@ -193,7 +192,7 @@ def tick_outlives_who_was_killed_with_it(kit: Kit) -> None:
 
         def write_partly(writes: Sequence[WriteSchedule]) -> None:
             write([schedule_write for schedule_write in writes if schedule_write.name.startswith("after")])
-            system.kill_self()
+            kill_self()
 
         keeper.write_schedules = write_partly
         decide_due(store)
