@@ -6,7 +6,7 @@ import pytest
 
 from taskmq import App, IdempotencyConflict, Limit, QueueFull
 from taskmq._model.queue import QueueConfig
-from taskmq._stores.base import Enqueue, Line, Maintain
+from taskmq._stores.base import Enqueue, Line, Maintain, Receipt
 from taskmq._stores.sql.operations import appending, promotion
 from taskmq.state import TaskState
 from tests.stores.sql.fleet_kit import add_live_worker, query, while_locked
@@ -103,6 +103,34 @@ def test_repeated_rejection_takes_one_transaction(producer, monkeypatch):
     work_off(producer)
     assert not enqueue(producer).duplicate
     assert producer._fast_path._full_queues == set()
+
+
+def test_full_queue_still_recognizes_duplicates_after_a_rejection(producer):
+    producer.configure_queues({"q": QueueConfig(max_queued=1)}, overwrite=True)
+    finished = TASK.message()
+    enqueue_all(producer, finished)
+    work_off(producer)
+    waiting = TASK.using(key="k").message()
+    enqueue_all(producer, waiting)
+
+    for repeated, original in [(finished, finished), (waiting, waiting), (TASK.using(key="k").message(), waiting)]:
+        for options in ({}, {"key": "new"}, ORDER):
+            with pytest.raises(QueueFull) as rejection:
+                enqueue(producer, **options)
+            assert (rejection.value.queue, rejection.value.max_queued, rejection.value.queued) == ("q", 1, 1)
+        assert producer.enqueue(Enqueue(messages=[repeated])) == [Receipt(original.id, duplicate=True)]
+
+
+@pytest.mark.parametrize("max_queued", [2, None])
+def test_queue_accepts_a_task_once_another_process_has_raised_its_bound(producer, open_process, max_queued):
+    producer.configure_queues({"q": QueueConfig(max_queued=1)}, overwrite=True)
+    enqueue(producer)
+    with pytest.raises(QueueFull):
+        enqueue(producer)
+
+    open_process().configure_queues({"q": QueueConfig(max_queued=max_queued)}, overwrite=True)
+
+    assert not enqueue(producer).duplicate
 
 
 def test_rejection_names_the_first_full_queue_of_the_batch(producer):
