@@ -68,7 +68,7 @@ whose enqueues share their round trips (`python -m bench.fleet`).
 
 {groups}
 
-taskmq is faster than graphile-worker and Procrastinate, and about as fast as GroupMQ, which runs on Node.js.
+taskmq is faster than graphile-worker and Procrastinate, and slightly slower than GroupMQ, which runs on Node.js.
 To size your own deployment, read [Capacity planning](../operation/capacity.md) and run `taskmq bench`.
 """
 """The conclusions are written by hand. Tests compare them with the figures."""

@@ -124,7 +124,7 @@ def test_conclusions_on_rates_and_floods_hold() -> None:
     assert max(read_cells(page, "Highest rates"), key=lambda cell: cell.value).column == "Redis"
     rates = {(cell.row, cell.column): cell.value for cell in read_cells(page, "Ordered tasks")}
     assert rates["taskmq", "PostgreSQL"] == max(rate for (_, store), rate in rates.items() if store == "PostgreSQL")
-    assert rates["taskmq", "Redis"] == pytest.approx(rates["GroupMQ", "Redis"], rel=0.1)
+    assert 0.8 < rates["taskmq", "Redis"] / rates["GroupMQ", "Redis"] < 1
 
 
 def test_conclusions_on_the_same_work_hold() -> None:
@@ -140,8 +140,12 @@ def test_conclusions_on_the_same_work_hold() -> None:
 def test_guides_state_the_published_costs_of_an_overload_and_of_the_celery_bridge() -> None:
     results = manual.RESULTS.read_text()
     (overload_ratio,) = re.findall(r"^\| twice that rate offered: throughput \|.*?([\d.]+) ×", results, re.MULTILINE)
+    (bounded_ratio,) = re.findall(
+        r"^\| the same with max_queued=\d+: throughput \|.*?([\d.]+) ×", results, re.MULTILINE
+    )
     (bridge_ratio,) = re.findall(r"^\| Celery, celery [\d.]+ \|.*?([\d.]+) ×", results, re.MULTILINE)
-    assert f"by about {1 - float(overload_ratio):.0%}" in PAGES["capacity.md"].read_text(), "update capacity.md"
+    for ratio in (overload_ratio, bounded_ratio):
+        assert f"by about {1 - float(ratio):.0%}" in PAGES["capacity.md"].read_text(), "update capacity.md"
     assert f"{bridge_ratio} times" in PAGES["celery.md"].read_text(), "update celery.md"
 
 
