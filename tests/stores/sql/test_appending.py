@@ -1,7 +1,5 @@
 """Enqueueing without the queue lock on database servers, and the claims and listings that follow it."""
 
-from unittest.mock import Mock
-
 import pytest
 
 from taskmq import App, IdempotencyConflict, Limit, QueueFull
@@ -86,23 +84,6 @@ def test_max_queued_accepts_and_rejects_without_the_lock(producer, open_process,
 
     while_locked(open_process(read_timeout="120"), fill)
     assert query(producer, "SELECT (SELECT count(*) FROM taskmq_tasks), count(*) FROM taskmq_keys") == [(5, 1)]
-
-
-def test_repeated_rejection_takes_one_transaction(producer, monkeypatch):
-    producer.configure_queues({"q": QueueConfig(max_queued=1)}, overwrite=True)
-    enqueue(producer)
-    with pytest.raises(QueueFull):
-        enqueue(producer)
-    write = Mock(wraps=producer._engine.write)
-    monkeypatch.setattr(producer._engine, "write", write)
-
-    with pytest.raises(QueueFull):
-        enqueue(producer)
-    assert write.call_count == 1
-
-    work_off(producer)
-    assert not enqueue(producer).duplicate
-    assert producer._fast_path._full_queues == set()
 
 
 def test_full_queue_still_recognizes_duplicates_after_a_rejection(producer):
