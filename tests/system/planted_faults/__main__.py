@@ -2,6 +2,7 @@
 
 python -m tests.system.planted_faults            all faults
 python -m tests.system.planted_faults redis      the faults whose names contain this text
+python -m tests.system.planted_faults --sample   the sample that CI plants for each commit
 """
 
 import os
@@ -16,10 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import SimpleQueue
 
+from tests.support.sizes import SAMPLE, every_nth
 from tests.system.planted_faults.faults import FAULTS, ROOT, PlantedFault
 
 FAILURE = re.compile(r"^FAILED: .*(--seeds \d+|--call \S+) -v\n  (\w+):|^FAILED \S+::(\w+)", re.MULTILINE)
 MAX_OUTPUT_LENGTH = 3000
+SAMPLE_STEP = 5
 
 
 def copy_project(folder: Path) -> Path:
@@ -72,7 +75,10 @@ def write_source(path: Path, source: str) -> None:
 
 
 def main() -> int:
-    names = [name for name in FAULTS if all(text in name for text in sys.argv[1:])]
+    if sys.argv[1:] == ["--sample"]:
+        names = every_nth("planted faults", list(FAULTS), SAMPLE_STEP, SAMPLE)
+    else:
+        names = [name for name in FAULTS if all(text in name for text in sys.argv[1:])]
     process_count = min(4, os.cpu_count() or 1, len(names) or 1)
     with tempfile.TemporaryDirectory(prefix="planted") as folder, ThreadPoolExecutor(process_count) as pool:
         projects: SimpleQueue[Path] = SimpleQueue()
