@@ -130,7 +130,7 @@ def run_program(store, seed, tmp_path):
 
 
 def test_unknown_handler_starves_no_other_task_of_a_key(tmp_path):
-    for seed in range(size(400, 4000)):
+    for seed in range(size(150, 4000)):
         run_program("memory", seed, tmp_path)
 
 

@@ -8,7 +8,7 @@ TASKMQ_TEST_ALL and runs everything, as CI does each night.
 import os
 import re
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import Random
 
@@ -51,10 +51,11 @@ exhaustive = pytest.mark.exhaustive
 """Marks a test that only ``make test-all`` runs, because it repeats another one with a different driver or size."""
 every_nth_case = pytest.mark.every_nth_case
 """``@every_nth_case(3)`` makes CI run a third of the cases of a test that repeats one situation."""
+every_nth_test = pytest.mark.every_nth_test
+"""``pytestmark = every_nth_test(3)`` makes CI run a third of a file that repeats another store's tests."""
 
-_VARIANT_STORE = re.compile(r"mariadb|redis-cluster|nolua")
-"""The stores that share most of their code with PostgreSQL or Redis, as they appear in the id of a test's case."""
-_VARIANT_SHARE = 3
+_STORE_NAME = re.compile(r"\b(memory|sqlite|postgresql|mariadb|server|redis(-cluster|-nolua|-plain)*)\b")
+"""The stores as they appear in the id of a test's case."""
 
 
 def size[T](small: T, large: T) -> T:
@@ -73,23 +74,55 @@ def every_nth[T](name: str, population: Sequence[T], step: int, seed: str) -> Se
 
 
 def omitted_tests(items: Sequence[pytest.Item], seed: str) -> Iterator[pytest.Item]:
-    """Yield the tests that the sample of this seed leaves out.
+    """Yield the exhaustive tests, and the cases that ``every_nth_case`` leaves out with this seed."""
+    yield from (item for item in items if item.get_closest_marker("exhaustive"))
+    for test, cases in _group_by(items, _test_name).items():
+        if marker := cases[0].get_closest_marker("every_nth_case"):
+            yield from set(cases).difference(every_nth(test, cases, marker.args[0], seed))
 
-    Besides the marked tests, these are the cases on a variant store, for two of three tests that run on other stores
-    too. An extended test keeps those cases.
+
+def omitted_store_cases(items: Sequence[pytest.Item], seed: str) -> Iterator[pytest.Item]:
+    """Yield the cases that repeat a test's other parameters on a further store.
+
+    Each combination of the other parameters keeps its case on ``memory://``, and one on a store that the seed chooses.
+    A test with ``every_nth_case`` has its own sample.
     """
-    cases_by_test: dict[str, list[pytest.Item]] = {}
+    store_cases = [
+        item
+        for item in items
+        if _store_name(item) not in (None, "memory") and not item.get_closest_marker("every_nth_case")
+    ]
+    for name, cases in _group_by(store_cases, _name_without_store).items():
+        yield from set(cases).difference([Random(f"{seed} {name}").choice(cases)])
+
+
+def omitted_file_tests(items: Sequence[pytest.Item], seed: str) -> Iterator[pytest.Item]:
+    """Yield the tests that ``every_nth_test`` leaves out with this seed."""
+    for file, tests in _group_by(items, lambda item: item.nodeid.partition("::")[0]).items():
+        if marker := tests[0].get_closest_marker("every_nth_test"):
+            yield from set(tests).difference(every_nth(file, tests, marker.args[0], seed))
+
+
+def _test_name(item: pytest.Item) -> str:
+    return item.nodeid.partition("[")[0].partition("@")[0]
+
+
+def _store_name(item: pytest.Item) -> str | None:
+    match = _STORE_NAME.search(item.callspec.id) if hasattr(item, "callspec") else None
+    return match[0] if match else None
+
+
+def _name_without_store(item: pytest.Item) -> str:
+    return f"{_test_name(item)} {_STORE_NAME.sub('', item.callspec.id, count=1)}"
+
+
+def _group_by(items: Sequence[pytest.Item], key: Callable[[pytest.Item], str]) -> dict[str, list[pytest.Item]]:
+    """Group the tests that are not exhaustive."""
+    groups: dict[str, list[pytest.Item]] = {}
     for item in items:
-        cases_by_test.setdefault(item.nodeid.partition("[")[0].partition("@")[0], []).append(item)
-    for test, cases in cases_by_test.items():
-        yield from (case for case in cases if case.get_closest_marker("exhaustive"))
-        cases = [case for case in cases if not case.get_closest_marker("exhaustive")]
-        variants = [case for case in cases if hasattr(case, "callspec") and _VARIANT_STORE.search(case.callspec.id)]
-        if cases and (marker := cases[0].get_closest_marker("every_nth_case")):
-            selected_cases = set(every_nth(test, cases, marker.args[0], seed))
-            yield from (case for case in cases if case not in selected_cases)
-        elif len(variants) < len(cases) and _hash(test, seed) % _VARIANT_SHARE:
-            yield from (case for case in variants if not case.get_closest_marker("extended"))
+        if not item.get_closest_marker("exhaustive"):
+            groups.setdefault(key(item), []).append(item)
+    return groups
 
 
 def _hash(name: str, seed: str) -> int:

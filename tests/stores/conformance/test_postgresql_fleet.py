@@ -10,4 +10,4 @@ pytestmark = extended
 
 open_store = STORES["postgresql"]
 tests = conformance(lambda clock, folder: join_fleet(open_store(clock, folder), open_store(clock, folder)))
-globals().update(sample_each_family(tests, 8, others=exhaustive))
+globals().update(sample_each_family(tests, 16, others=exhaustive))

@@ -37,7 +37,7 @@ def _check(workload: Workload, store: str, folder: Path, checks: tuple = CHECKS)
     assert violations == {}
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(size(36, 180)), size(range(0, 12, 2), range(36))))
+@pytest.mark.parametrize(("store", "seed"), _cases(range(size(12, 180)), size([0, 2], range(36))))
 def test_promises_of_scheduling_hold(store: str, seed: int, tmp_path: Path) -> None:
     _check(workload_of(seed), store, tmp_path)
 
@@ -53,7 +53,7 @@ def test_promises_hold_if_urgent_tasks_have_fewer_slots(store: str, seed: int, t
     _check(workload, store, tmp_path)
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(size(8, 32)), size(range(4, 32, 7), range(32))))
+@pytest.mark.parametrize(("store", "seed"), _cases(range(size(4, 32)), size([4, 11], range(32))))
 def test_promises_hold_after_a_limit_has_changed(store: str, seed: int, tmp_path: Path) -> None:
     _check(deployment_of(seed), store, tmp_path)
 
@@ -71,7 +71,7 @@ def test_promises_hold_in_an_aging_queue_with_turns(store: str, seed: int, tmp_p
 @pytest.mark.parametrize("slots", [3, 8])
 @pytest.mark.parametrize("key_kind", KEYS)
 @pytest.mark.parametrize("other_work", OTHER_WORK)
-@every_nth_case(7)
+@every_nth_case(13)
 def test_promises_hold_for_a_mixed_customer_at_a_key(
     other_work: str, key_kind: str, slots: int, tmp_path: Path
 ) -> None:

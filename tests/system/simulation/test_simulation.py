@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers import redis_server
-from tests.support.sizes import extended, size
+from tests.support.sizes import every_nth_case, extended, size
 from tests.support.sql_servers import postgres_server
 from tests.support.work import require_starts
 from tests.system.pairs.features import FEATURES as PAIR_FEATURES
@@ -57,7 +57,7 @@ def test_promises_hold_for_the_first_seeds() -> None:
     simulate("memory", "--seeds", "0-19")
 
 
-@pytest.mark.parametrize("seeds", [*_groups(100, 20)[1:], ",".join(map(str, REGRESSION_SEEDS))])
+@pytest.mark.parametrize("seeds", [*size([], _groups(100, 20)[1:]), ",".join(map(str, REGRESSION_SEEDS))])
 @extended
 def test_promises_hold(seeds: str) -> None:
     simulate("memory", "--seeds", seeds)
@@ -81,7 +81,7 @@ def test_promises_hold_on_real_stores(store: str, seeds: str) -> None:
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [
-        *(("memory", seeds) for seeds in _groups(size(20, 200), 20)),
+        *(("memory", seeds) for seeds in _groups(size(10, 200), 10)),
         *(("sqlite", seeds) for seeds in _groups(size(6, 60), 6)),
         *(("postgresql", seeds) for seeds in _groups(size(3, 30), 3)),
     ],
@@ -112,7 +112,7 @@ def test_failures_stand_until_a_bulk_retry(store: str, seeds: str) -> None:
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [
-        *(("memory", seeds) for seeds in _groups(size(10, 100), 10)),
+        *(("memory", seeds) for seeds in _groups(size(5, 100), 5)),
         *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(3, 30), 3)),
         ("sqlite", "156,176"),  # a filter cancels a run and its only step in one transaction
     ],
@@ -133,6 +133,7 @@ def test_first_seeds_stop_and_retry_mixed_jobs_by_every_route() -> None:
 
 @pytest.mark.parametrize("name", OPERATIONS)
 @extended
+@every_nth_case(4)
 def test_promises_hold_whichever_store_call_fails(name: str) -> None:
     simulate("memory", "--operation", name)
 

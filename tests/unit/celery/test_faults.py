@@ -6,12 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.servers import RedisServer
-from tests.support.sizes import extended, sample
+from tests.support.sizes import every_nth_case
 from tests.unit.celery.project import Project
 
 APP = "tests.unit.celery.faults.app:app"
 FAULTS = ("no fault", "child killed", "deployment", "network cut", "revoke", "time limit")
-SAMPLED_FAULTS = sample("celery faults", FAULTS, 1)
 
 
 def observe(folder, arguments, **environment):
@@ -44,9 +43,8 @@ def server():
     redis.stop()
 
 
-@pytest.mark.parametrize(
-    "fault", [pytest.param(fault, marks=[extended] * (fault not in SAMPLED_FAULTS)) for fault in FAULTS]
-)
+@pytest.mark.parametrize("fault", FAULTS)
+@every_nth_case(3)
 def test_project_observes_the_same_on_both_workers(fault, server, tmp_path_factory):
     database = f"redis+socket://{server.socket}?virtual_host="
     environment = {"FAULT": fault, "REDIS_SOCKET": str(server.socket), "RESULTS": f"{database}1", "C_FORCE_ROOT": "1"}

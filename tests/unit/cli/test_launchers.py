@@ -32,7 +32,7 @@ STOPS = [
 ]
 
 
-@every_nth_case(2)
+@every_nth_case(4)
 @pytest.mark.parametrize("kind", ["threads", "processes", "celery"])
 @pytest.mark.parametrize(("launcher", "target"), STOPS)
 def test_one_stop_lets_the_running_task_finish(tmp_path, launcher, target, kind):
