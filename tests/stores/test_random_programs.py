@@ -12,7 +12,7 @@ from taskmq._stores.sql.operations import due
 from taskmq._stores.sql.statements.queue_ranking import QueueRanker
 from tests.stores.busy_programs import busy_machine
 from tests.stores.machine import StoreMachine
-from tests.support.sizes import every_nth_case, extended, size
+from tests.support.sizes import every_case, extended, size
 from tests.support.work import require_starts
 
 EXAMPLES = os.environ.get("TASKMQ_EXAMPLES")
@@ -25,7 +25,7 @@ PROGRAM_COUNTS |= {"sqlite": 4}  # a file differs from the model only by its new
 
 @extended
 @pytest.mark.parametrize("store_name", PROGRAM_COUNTS)
-@every_nth_case(1)
+@every_case
 def test_store_matches_sqlite(store_name: str, tmp_path: Path) -> None:
     _compare("random programs", store_name, PROGRAM_COUNTS[store_name], tmp_path)
 

@@ -50,12 +50,14 @@ extended = pytest.mark.extended
 exhaustive = pytest.mark.exhaustive
 """Marks a test that only ``make test-all`` runs, because it repeats another one with a different driver or size."""
 every_nth_case = pytest.mark.every_nth_case
-"""``@every_nth_case(3)`` makes CI run a third of the cases of a test that repeats one situation."""
+"""``@every_nth_case(3)`` runs a third of a test's cases, except under ``make test-all``."""
+every_case = every_nth_case(1)
+"""Keeps a test's cases on all of its stores in a commit's CI."""
 every_nth_test = pytest.mark.every_nth_test
-"""``pytestmark = every_nth_test(3)`` makes CI run a third of a file that repeats another store's tests."""
+"""``pytestmark = every_nth_test(3)`` makes a commit's CI run a third of a file's tests."""
 
-_STORE_NAME = re.compile(r"\b(memory|sqlite|postgresql|mariadb|server|redis(-cluster|-nolua|-plain)*)\b")
-"""The stores as they appear in the id of a test's case."""
+_STORE_NAME = re.compile(r"(?<![^-])(memory|sqlite|postgresql|mariadb|server|redis(-cluster|-nolua|-plain)*)(?![^-+])")
+"""A store as one parameter in the id of a test's case."""
 
 
 def size[T](small: T, large: T) -> T:
@@ -73,10 +75,10 @@ def every_nth[T](name: str, population: Sequence[T], step: int, seed: str) -> Se
     return population[_hash(name, seed) % min(step, len(population)) :: step]
 
 
-def omitted_tests(items: Sequence[pytest.Item], seed: str) -> Iterator[pytest.Item]:
+def omitted_repetitions(items: Sequence[pytest.Item], seed: str) -> Iterator[pytest.Item]:
     """Yield the exhaustive tests, and the cases that ``every_nth_case`` leaves out with this seed."""
     yield from (item for item in items if item.get_closest_marker("exhaustive"))
-    for test, cases in _group_by(items, _test_name).items():
+    for test, cases in _group_sampled_items(items, _test_name).items():
         if marker := cases[0].get_closest_marker("every_nth_case"):
             yield from set(cases).difference(every_nth(test, cases, marker.args[0], seed))
 
@@ -92,13 +94,13 @@ def omitted_store_cases(items: Sequence[pytest.Item], seed: str) -> Iterator[pyt
         for item in items
         if _store_name(item) not in (None, "memory") and not item.get_closest_marker("every_nth_case")
     ]
-    for name, cases in _group_by(store_cases, _name_without_store).items():
+    for name, cases in _group_sampled_items(store_cases, _name_without_store).items():
         yield from set(cases).difference([Random(f"{seed} {name}").choice(cases)])
 
 
 def omitted_file_tests(items: Sequence[pytest.Item], seed: str) -> Iterator[pytest.Item]:
     """Yield the tests that ``every_nth_test`` leaves out with this seed."""
-    for file, tests in _group_by(items, lambda item: item.nodeid.partition("::")[0]).items():
+    for file, tests in _group_sampled_items(items, lambda item: item.nodeid.partition("::")[0]).items():
         if marker := tests[0].get_closest_marker("every_nth_test"):
             yield from set(tests).difference(every_nth(file, tests, marker.args[0], seed))
 
@@ -107,17 +109,23 @@ def _test_name(item: pytest.Item) -> str:
     return item.nodeid.partition("[")[0].partition("@")[0]
 
 
+def _case_id(item: pytest.Item) -> str:
+    return str(item.callspec.id) if hasattr(item, "callspec") else ""
+
+
 def _store_name(item: pytest.Item) -> str | None:
-    match = _STORE_NAME.search(item.callspec.id) if hasattr(item, "callspec") else None
+    match = _STORE_NAME.search(_case_id(item))
     return match[0] if match else None
 
 
 def _name_without_store(item: pytest.Item) -> str:
-    return f"{_test_name(item)} {_STORE_NAME.sub('', item.callspec.id, count=1)}"
+    return f"{_test_name(item)} {_STORE_NAME.sub('', _case_id(item), count=1)}"
 
 
-def _group_by(items: Sequence[pytest.Item], key: Callable[[pytest.Item], str]) -> dict[str, list[pytest.Item]]:
-    """Group the tests that are not exhaustive."""
+def _group_sampled_items(
+    items: Sequence[pytest.Item], key: Callable[[pytest.Item], str]
+) -> dict[str, list[pytest.Item]]:
+    """Group the tests from which a sample is drawn, which are all except the exhaustive ones."""
     groups: dict[str, list[pytest.Item]] = {}
     for item in items:
         if not item.get_closest_marker("exhaustive"):

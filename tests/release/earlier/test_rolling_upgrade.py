@@ -6,7 +6,7 @@ import pytest
 
 from tests.release.earlier.long_tasks import check_encrypted_upgrade, check_rollback
 from tests.release.earlier.upgrade import ROLLBACK_RELEASES, STORES, extract, upgrade_check
-from tests.support.sizes import every_nth_case, extended
+from tests.support.sizes import every_case, extended
 
 pytestmark = extended
 
@@ -25,7 +25,7 @@ def package_folder(request: pytest.FixtureRequest, tmp_path_factory: pytest.Temp
 @pytest.mark.parametrize(
     ("release", "package_folder"), [(release, release) for release in ROLLBACK_RELEASES], indirect=["package_folder"]
 )
-@every_nth_case(1)
+@every_case
 def test_upgrade_loses_repeats_and_reorders_no_task(release, store, package_folder, tmp_path):
     upgrade_check(release)(store, package_folder, tmp_path)
 

@@ -17,12 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import SimpleQueue
 
-from tests.support.sizes import SAMPLE, every_nth
+from tests.support.sizes import SAMPLE, every_nth, size
 from tests.system.planted_faults.faults import FAULTS, ROOT, PlantedFault
 
 FAILURE = re.compile(r"^FAILED: .*(--seeds \d+|--call \S+) -v\n  (\w+):|^FAILED \S+::(\w+)", re.MULTILINE)
 MAX_OUTPUT_LENGTH = 3000
-SAMPLE_STEP = 5
+SAMPLE_STEP = size(5, 1)
 
 
 def copy_project(folder: Path) -> Path:

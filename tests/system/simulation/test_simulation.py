@@ -112,7 +112,7 @@ def test_failures_stand_until_a_bulk_retry(store: str, seeds: str) -> None:
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [
-        *(("memory", seeds) for seeds in _groups(size(5, 100), 5)),
+        *(("memory", seeds) for seeds in _groups(size(10, 100), 10)),
         *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(3, 30), 3)),
         ("sqlite", "156,176"),  # a filter cancels a run and its only step in one transaction
     ],
@@ -151,5 +151,7 @@ def test_seed_repeats_exactly(store: str) -> None:
 def test_fixed_seeds_use_every_feature() -> None:
     separate_features = ("Inbox", "CustomerBudget")  # --inbox and test_partition_budget.py simulate these
     assert {feature.__name__ for feature in PAIR_FEATURES} <= {*FEATURES, *separate_features}
-    specs = [spec for seed in range(100) for _, spec in scenario_of(seed, "sqlite").tasks]
+    specs = [
+        spec for seed in (*range(size(20, 100)), *REGRESSION_SEEDS) for _, spec in scenario_of(seed, "sqlite").tasks
+    ]
     assert {name for spec in specs for name in spec.features} == set(FEATURES)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sizes import every_nth_case, extended
+from tests.support.sizes import every_case, extended
 from tests.support.work import require_starts
 from tests.system.torture.cell import stage_incident, torment
 
@@ -53,7 +53,7 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
         ("sqlite", "crashing-task"),
     ],
 )
-@every_nth_case(3)
+@every_case
 def test_workers_recover_from_incident(tmp_path: Path, store: str, incident: str) -> None:
     verdict = stage_incident(store, incident, tmp_path, outage=2.0)
     assert verdict.passed, verdict

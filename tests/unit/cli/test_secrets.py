@@ -30,7 +30,7 @@ from taskmq.outcome import Dead
 from taskmq.web.formatting import plain
 from tests.stores.factories import URLS
 from tests.support.servers import free_port
-from tests.support.sizes import size
+from tests.support.sizes import every_case, size
 from tests.unit.cli.project import URL, Taskmq, opened
 
 MARKER = "zq"
@@ -131,6 +131,7 @@ def test_errors_and_their_causes_contain_no_password(host: str) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["postgresql", "mysql", "redis", "redis+sentinel", "amqp"])
+@every_case
 def test_frames_of_a_failed_connection_contain_no_password(host: str, scheme: str, monkeypatch) -> None:
     monkeypatch.setenv("TASKMQ_URL", f"{scheme}://me:{MARKER}@{host}/0")
     with closing(App()) as app, pytest.raises(TaskMQError) as caught:
@@ -139,6 +140,7 @@ def test_frames_of_a_failed_connection_contain_no_password(host: str, scheme: st
 
 
 @pytest.mark.parametrize("name", ["postgresql", "mariadb", "redis"])
+@every_case
 def test_frames_of_a_failed_later_connection_contain_no_password(name: str, tmp_path, monkeypatch) -> None:
     with closing(App(URLS[name](tmp_path))) as app:
         settings = (app.store._runner.server if name == "redis" else app.store._engine).settings
