@@ -42,7 +42,7 @@ def test_a_missing_driver_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
     ("url", "driver", "module", "expected_error"),
     [
         ("mysql+mysqldb://me@127.0.0.1/db", mysqldb_driver, "MySQLdb", "pip install mysqlclient, or write mysql://"),
-        ("mariadb://me@127.0.0.1/db", pymysql_driver, "pymysql", r"pip install 'PyMySQL\[rsa\]>=1.2'"),
+        ("mariadb://me@127.0.0.1/db", pymysql_driver, "pymysql", r"pip install 'PyMySQL\[rsa\]>=1.2.4'"),
     ],
 )
 def test_missing_mysql_driver_error_names_package(
