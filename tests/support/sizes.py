@@ -57,7 +57,7 @@ every_nth_test = pytest.mark.every_nth_test
 """``pytestmark = every_nth_test(3)`` makes a commit's CI run a third of a file's tests."""
 
 _STORE_NAME = re.compile(r"(?<![^-])(memory|sqlite|postgresql|mariadb|server|redis(-cluster|-nolua|-plain)*)(?![^-+])")
-"""A store as one parameter in the id of a test's case."""
+"""A store's name as a whole parameter in a case's id: it matches in ``redis-0``, but not in ``redis.md``."""
 
 
 def size[T](small: T, large: T) -> T:
