@@ -17,10 +17,9 @@ from taskmq.control import PartitionControl
 from taskmq.outcome import Ack, Retry
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
-from tests.support.sizes import size
 
 SECOND = 1_000_000
-SEEDS = range(int(os.environ.get("TASKMQ_EXAMPLES", size(2, 20))))
+SEEDS = range(int(os.environ.get("TASKMQ_EXAMPLES", 2)))
 CUSTOMERS = [None, "a", "b", Partition("c", 3), Partition("d", max_running=2), Partition("d", 2, rate="5/m")]
 LIMITS = [None, None, Limit("slots", 2), Limit("rated", 2, rate="2/s")]
 RATES = [None, "3/m", "8/m", "1/s", Rate(count=1, per=4, burst=1)]

@@ -13,7 +13,6 @@ from taskmq._worker.services import old_workers
 from taskmq.outcome import Ack, Defer, Retry, Yield
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
-from tests.support.sizes import extended
 
 SECOND = 1_000_000
 NAMES = ("memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb")
@@ -51,7 +50,7 @@ class Service:
         return [info.spent for info in self.app.customer(customer).info()]
 
 
-@pytest.fixture(params=[pytest.param(name, marks=() if name in ("memory", "redis") else extended) for name in NAMES])
+@pytest.fixture(params=list(NAMES))
 def service(request, tmp_path):
     with closing(App("memory://")) as app:
         clock = FakeClock()

@@ -13,12 +13,9 @@ from taskmq.outcome import Ack, Defer
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
 from tests.stores.sql.helpers import acknowledge, enqueue_all
-from tests.support.sizes import every_case, every_nth_case
 
 TASK = App("memory://").ref("h", queue="q")
 FLOOD = 300
-
-pytestmark = every_nth_case(3)
 
 
 @pytest.fixture
@@ -116,7 +113,6 @@ def test_ready_task_follows_an_older_one_that_has_become_due(store, clock):
     assert [task_id for task_id in work_off(store, until=ids[-1]) if task_id in ids] == ids
 
 
-@every_case
 def test_due_urgent_task_displaces_a_head_that_the_same_call_has_lent(store, clock):
     enqueue(store, partition="a", ordered_by=1)
     enqueue(store, ordered_by=2)

@@ -4,10 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.sizes import extended
 
-
-@extended
 def test_features_stay_within_their_budgets():
     command = [sys.executable, "-m", "bench.instructions.round_trips"]
     result = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)

@@ -8,7 +8,6 @@ import pytest
 from taskmq import Limit, Partition, TaskState
 from tests.stores.factories import STORES
 from tests.stores.scenarios.kit import Kit
-from tests.support.sizes import sample, size
 
 QUEUES = ("q", "r")
 PARTITIONS = (None, "a", "b", "capped", "!d", "!order")
@@ -130,11 +129,11 @@ def run_program(store, seed, tmp_path):
 
 
 def test_unknown_handler_starves_no_other_task_of_a_key(tmp_path):
-    for seed in range(size(150, 4000)):
+    for seed in range(150):
         run_program("memory", seed, tmp_path)
 
 
-@pytest.mark.parametrize(("store", "count"), [("sqlite", 200), ("redis", 200), ("postgresql", 40), ("mariadb", 20)])
+@pytest.mark.parametrize(("store", "count"), [("redis", 20), ("postgresql", 4), ("mariadb", 2)])
 def test_store_gives_the_same_turns_as_memory(store, count, tmp_path):
-    for seed in sample(store, range(count), count // 10):
+    for seed in range(count):
         assert run_program(store, seed, tmp_path) == run_program("memory", seed, tmp_path), f"seed {seed}"

@@ -17,7 +17,6 @@ from tests.stores.sql.reads import new_place, rows_read
 from tests.support.many_keys import SITUATIONS, finish_tasks, park_tasks, prepare
 from tests.support.mariadb_server import mariadb_server
 from tests.support.servers import redis_server
-from tests.support.sizes import extended
 from tests.support.sql_servers import PostgresServer, postgres_server
 
 CLAIM = Claim(queues=["q"], limit=8, worker="w")
@@ -29,7 +28,7 @@ def new_kit(factory, tmp_path):
     return Kit(factory, folder)
 
 
-@pytest.fixture(params=[name if name == "memory" else pytest.param(name, marks=extended) for name in STORES])
+@pytest.fixture(params=list(STORES))
 def kit(request, tmp_path):
     with new_kit(STORES[request.param], tmp_path) as kit:
         yield kit
@@ -117,7 +116,6 @@ def count_work(store, situation, key_count, tmp_path):
             return count() - count_before
 
 
-@extended
 @pytest.mark.parametrize("situation", SITUATIONS)
 @pytest.mark.parametrize("store", ["sqlite", "redis", *SERVERS])
 def test_work_of_a_claim_does_not_grow_with_the_keys(store, situation, tmp_path):
@@ -126,7 +124,6 @@ def test_work_of_a_claim_does_not_grow_with_the_keys(store, situation, tmp_path)
     assert 0 < work_with_many <= 1.5 * work_with_few
 
 
-@extended
 @pytest.mark.parametrize("store", SERVERS)
 def test_due_lists_without_the_rank_column_are_served_after_the_migration(store, tmp_path):
     location = new_place(server := SERVERS[store]())

@@ -12,10 +12,7 @@ from taskmq._stores.base import Claim, Find, Line, Settle, Settlement
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
-from tests.support.sizes import extended
 from tests.unit.server.kit import running
-
-pytestmark = extended  # so that no store is sampled out
 
 DIRECT_STORES = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"]
 HOUR = 3_600_000_000

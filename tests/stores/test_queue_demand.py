@@ -10,7 +10,6 @@ from taskmq.metrics import of_store
 from taskmq.outcome import Ack
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
-from tests.support.sizes import extended
 
 
 def read_demand(store):
@@ -22,7 +21,7 @@ def read_demand(store):
     ("rate", "before_starts", "after_starts"),
     [("2/h", 2, 0), ("2/m", 11, 1), (Rate(count=4, per=8, burst=1), 151, 1), ("100/s", 300, 1)],
 )
-@pytest.mark.parametrize("name", [pytest.param(name, marks=() if name == "memory" else extended) for name in STORES])
+@pytest.mark.parametrize("name", list(STORES))
 def test_demand_of_a_queue_follows_its_rate(name, rate, before_starts, after_starts, tmp_path):
     with closing(App("memory://")) as app:
         store = app._store = STORES[name](FakeClock(), tmp_path)

@@ -12,7 +12,6 @@ from taskmq._stores.sql.operations import due
 from taskmq._stores.sql.statements.queue_ranking import QueueRanker
 from tests.stores.busy_programs import busy_machine
 from tests.stores.machine import StoreMachine
-from tests.support.sizes import every_case, extended, size
 from tests.support.work import require_starts
 
 EXAMPLES = os.environ.get("TASKMQ_EXAMPLES")
@@ -23,9 +22,7 @@ PROGRAM_COUNTS |= {"redis-nolua": 4, "redis-cluster-nolua": 4}
 PROGRAM_COUNTS |= {"sqlite": 4}  # a file differs from the model only by its new connections
 
 
-@extended
 @pytest.mark.parametrize("store_name", PROGRAM_COUNTS)
-@every_case
 def test_store_matches_sqlite(store_name: str, tmp_path: Path) -> None:
     _compare("random programs", store_name, PROGRAM_COUNTS[store_name], tmp_path)
 
@@ -41,7 +38,7 @@ def test_many_queue_claims_match_full_scan(store_name: str, tmp_path: Path, monk
 
 
 def _compare(check: str, store_name: str, program_count: int, folder: Path) -> None:
-    machine, program_count = busy_machine(store_name, folder), int(EXAMPLES or size(program_count, 8 * program_count))
+    machine, program_count = busy_machine(store_name, folder), int(EXAMPLES or program_count)
     run_state_machine_as_test(
         machine,
         settings=settings(

@@ -19,11 +19,8 @@ from taskmq._worker.execution.workflows import enqueue
 from taskmq.outcome import Ack, Defer
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
-from tests.support.sizes import every_nth_case, extended, size
 
 AGING_STEP = 30
-
-pytestmark = every_nth_case(3)
 
 
 @pytest.fixture
@@ -153,7 +150,6 @@ ROUTES = pytest.mark.parametrize("route", ["returned", "dependency"])
 @pytest.mark.parametrize(
     "orders", [[0] * 40 + [1] * 40, [0, 1] * 40, [*range(2, 80), 1]], ids=["deep", "mixed", "wide"]
 )
-@every_nth_case(7)
 def test_new_task_follows_the_steps_and_needs_no_opener(shop, route, customer, ages, orders):
     if ages:
         shop.age()
@@ -195,7 +191,6 @@ def test_steps_with_different_priorities_keep_their_order_if_the_urgent_ones_are
 
 
 @pytest.mark.parametrize("shop", ["redis-cluster"], indirect=True)
-@extended
 def test_step_of_a_later_parent_in_the_same_order_follows_on_a_cluster(shop):
     shop.fan_out("returned", {"ordered_by": "parents"}, [{"ordered_by": number // 40} for number in range(80)])
     shop.exchange(1)
@@ -264,8 +259,7 @@ def test_slice_does_not_wake_a_step_that_a_claim_has_opened(shop):
     assert shop.starts.count(nested_id) == 1
 
 
-@pytest.mark.parametrize("seed", size([8, 15], range(16)))
-@every_nth_case(6)
+@pytest.mark.parametrize("seed", [8, 15])
 def test_random_programs(shop, seed):
     chance = random.Random(seed)
     orders = range(chance.choice([3, 30, 200]))

@@ -14,27 +14,23 @@ from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
 from tests.stores.make_vectors import make_program
 from tests.stores.vector_program import Program
-from tests.support.sizes import every_nth_case, size
 
 PROGRAMS = json.loads((Path(__file__).parent / "vectors.json").read_text())
 IN_PROCESS = ("memory", "sqlite")
 """One call a step; the others are told steps together, for an exchange with a server takes its time."""
-STRIDES = {"memory": 1, "redis": 1, "postgresql": 4, "mariadb": 8, "redis-cluster": 4}
-"""``make test`` runs every n-th program on a store. Neighbouring programs differ only in their seed."""
+IMPLEMENTATIONS = ("memory", "redis")
+"""The rule has one implementation in Python and one in Lua."""
 CASES = [
-    pytest.param(name, program, id=f"{name}-{program['name']}")
-    for name in STORES
-    for program in PROGRAMS[:: size(STRIDES.get(name, 24), 1)]
+    pytest.param(name, program, id=f"{name}-{program['name']}") for name in IMPLEMENTATIONS for program in PROGRAMS
 ]
 
 
 @pytest.mark.parametrize(("name", "program"), CASES)
-@every_nth_case(5)
 def test_claims_follow_the_rule(name: str, program: dict[str, Any], tmp_path: Path) -> None:
     _run(name, program, tmp_path)
 
 
-@pytest.mark.parametrize("program", PROGRAMS[:: size(16, 4)], ids=lambda program: program["name"])
+@pytest.mark.parametrize("program", PROGRAMS[::16], ids=lambda program: program["name"])
 @pytest.mark.parametrize("name", ["sqlite", "postgresql", "mariadb", "redis"])
 def test_claims_that_open_few_queues_follow_the_rule(
     name: str, program: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -9,10 +9,8 @@ from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.outcome import Ack
 from tests.release.docs.pages import PAGES
 from tests.support.redis_cluster import redis_cluster
-from tests.support.sizes import extended
 
 
-@extended
 def test_customers_keep_their_orders_and_plans_on_three_masters(monkeypatch):
     cluster, recipe = redis_cluster(), {"__name__": "recipe"}
     monkeypatch.setenv("TASKMQ_URL", cluster.url("recipe:"))

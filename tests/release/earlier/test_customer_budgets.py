@@ -6,10 +6,8 @@ from taskmq import App, Budget, Partition, QueueConfig
 from taskmq._stores.values.customer_settings import CustomerSettings
 from taskmq._worker.services.old_workers import check_budgets
 from tests.release.earlier.upgrade import ROLLING_RELEASES, ROOT, STORES, Deployment, extract
-from tests.support.sizes import extended
 from tests.support.waiting import until
 
-pytestmark = extended
 BUDGET = Budget(1000, 60)
 
 

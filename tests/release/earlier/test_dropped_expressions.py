@@ -7,10 +7,8 @@ import pytest
 
 from taskmq._stores.registry import open_schema
 from tests.release.earlier.upgrade import ROLLING_RELEASES, STORES, TIMEOUT, Upgrade, extract
-from tests.support.sizes import extended
 from tests.support.waiting import until
 
-pytestmark = extended
 STEP = "redefine taskmq_tasks.dispatch_at as a plain column"
 EXPRESSIONS = """
 SELECT conname FROM pg_constraint WHERE conrelid='taskmq_tasks'::regclass AND contype='c'

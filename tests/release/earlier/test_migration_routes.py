@@ -14,10 +14,7 @@ from taskmq._server.database import migrations
 from taskmq._stores.registry import open_schema
 from tests.release.earlier.upgrade import TIMEOUT, Upgrade, extract
 from tests.support.databases import Database
-from tests.support.sizes import every_nth_case, extended
 from tests.support.waiting import until
-
-pytestmark = extended
 
 DJANGO_SETTINGS = """
 import pymysql
@@ -75,7 +72,6 @@ def package_folder(request, tmp_path_factory):
 
 @pytest.mark.parametrize("route", [command, printed_script, alembic, django])
 @pytest.mark.parametrize("driver", ["psycopg", "pymysql"])
-@every_nth_case(3)
 def test_upgrade_alongside_a_running_worker(route, driver, package_folder, tmp_path):
     database = Database(driver, tmp_path)
     upgrade = Upgrade(database.url, package_folder, tmp_path)

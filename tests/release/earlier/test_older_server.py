@@ -8,10 +8,7 @@ import pytest
 from taskmq import App, Limit, Partition, Retry
 from tests.release.earlier.commits import LAST_RELEASE
 from tests.release.earlier.upgrade import extract
-from tests.support.sizes import extended
 from tests.unit.server.commands import PLACE, environment, server
-
-pytestmark = extended
 
 OPTIONS = [
     {},

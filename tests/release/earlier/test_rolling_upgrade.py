@@ -6,9 +6,6 @@ import pytest
 
 from tests.release.earlier.long_tasks import check_encrypted_upgrade, check_rollback
 from tests.release.earlier.upgrade import ROLLBACK_RELEASES, STORES, extract, upgrade_check
-from tests.support.sizes import every_case, extended
-
-pytestmark = extended
 
 
 @pytest.fixture(scope="module", params=ROLLBACK_RELEASES)
@@ -25,7 +22,6 @@ def package_folder(request: pytest.FixtureRequest, tmp_path_factory: pytest.Temp
 @pytest.mark.parametrize(
     ("release", "package_folder"), [(release, release) for release in ROLLBACK_RELEASES], indirect=["package_folder"]
 )
-@every_case
 def test_upgrade_loses_repeats_and_reorders_no_task(release, store, package_folder, tmp_path):
     upgrade_check(release)(store, package_folder, tmp_path)
 

@@ -9,9 +9,6 @@ import pytest
 
 from tests.release.earlier.driver import Driver
 from tests.release.earlier.upgrade import ROLLBACK_RELEASES, ROOT, STORES, Deployment, extract
-from tests.support.sizes import extended
-
-pytestmark = extended
 
 LIMITS = {"slots": {"n": 2}, "rate": {"rate": "3/s"}, "budget": {"budget": "30/s", "cost": 10}}
 """The last two allow three starts in a second."""

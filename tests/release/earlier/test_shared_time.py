@@ -9,9 +9,6 @@ import pytest
 
 from tests.release.earlier.driver import Driver
 from tests.release.earlier.upgrade import ROLLBACK_RELEASES, ROOT, STORES, Deployment, extract
-from tests.support.sizes import extended
-
-pytestmark = extended
 
 
 def _start_drivers(stack: ExitStack, store: str, tmp_path: Path) -> dict[str, Driver]:

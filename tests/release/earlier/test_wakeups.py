@@ -10,10 +10,7 @@ from taskmq.outcome import Ack
 from tests.release.earlier.commits import LAST_RELEASE
 from tests.release.earlier.upgrade import TIMEOUT, Upgrade, extract
 from tests.stores.redis.helpers import idle_worker_count, own_server
-from tests.support.sizes import extended
 from tests.support.waiting import until
-
-pytestmark = extended
 
 IDLE_POLL = ("--idle-poll", "10m")
 

@@ -4,8 +4,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.sizes import exhaustive
-
 HERE = Path(__file__).parent
 
 
@@ -28,7 +26,6 @@ def test_usage_type_checks_exactly_as_written() -> None:
     assert done.returncode == 0, done.stdout
 
 
-@exhaustive
 def test_pyright_agrees(tmp_path: Path) -> None:
     """Pyright accepts the schedules and workflows of the manual, and refuses what is marked as wrong."""
     rules = {"typeCheckingMode": "standard", "reportUnnecessaryTypeIgnoreComment": "error", "strict": ["strict.py"]}

@@ -13,10 +13,9 @@ from taskmq._stores.amqp import connection, queue_registry, settling
 from taskmq._stores.amqp.topology import MAX_RETURNS
 from taskmq._stores.base import Claim, Settle, Settlement
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
-from tests.support.sizes import extended, size
 from tests.support.waiting import until
 
-pytestmark = [GROUP, extended]
+pytestmark = GROUP
 HOUR = 3_600_000_000
 TASKS = 100
 ORDERED_TASKS = 350
@@ -49,7 +48,7 @@ def settle(store, deliveries, ending):
     assert all(store.settle(Settle(items=[Settlement(delivery, ending) for delivery in deliveries])))
 
 
-@pytest.mark.parametrize("seed", range(size(1, 3)))
+@pytest.mark.parametrize("seed", range(1))
 def test_dead_letters_match_a_model_through_listings_replays_and_deletions(open_app, seed):
     rng, replayed_ids = random.Random(seed), []
     with open_app() as app:

@@ -9,7 +9,6 @@ from taskmq._stores.amqp import claims, shards
 from taskmq._stores.base import WorkerInfo
 from taskmq.errors import OutcomeUnknown
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
-from tests.support.sizes import size
 from tests.support.waiting import until
 
 pytestmark = GROUP
@@ -35,7 +34,7 @@ def enqueue_ordered(kit, priorities, queue="q"):
     until(lambda: sum(len(shard.buffers) for shard in kit.store._shards._all_shards()) == len(priorities))
 
 
-@pytest.mark.parametrize("seed", range(size(2, 20)))
+@pytest.mark.parametrize("seed", range(2))
 def test_tasks_start_in_priority_order_and_both_kinds_take_turns(kit, seed):
     random = Random(seed)
     ordered = {f"O{number}": random.randint(0, 3) for number in range(30)}

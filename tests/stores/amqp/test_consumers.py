@@ -17,10 +17,9 @@ from taskmq._stores.amqp.frames import QuickConnection
 from taskmq._stores.base import Wait
 from taskmq.errors import TransportUnavailable
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
-from tests.support.sizes import extended
 from tests.support.waiting import until
 
-pytestmark = [GROUP, extended]
+pytestmark = GROUP
 
 
 @pytest.fixture

@@ -20,7 +20,6 @@ from taskmq.errors import ConfigError, InvalidArgument, OutcomeUnknown, Transpor
 from taskmq.outcome import Ack
 from tests.support.rabbitmq_server import GROUP, Alarm, rabbitmq_server
 from tests.support.servers import free_port
-from tests.support.sizes import every_nth_case, extended
 from tests.support.waiting import until
 from tests.system.torture.proxy import Proxy
 
@@ -157,8 +156,6 @@ def test_unresponsive_broker_leaves_outcome_unknown(app: App, monkeypatch: pytes
 
 
 @pytest.mark.parametrize("alarm", get_args(Alarm))
-@every_nth_case(2)
-@extended
 def test_broker_alarm_blocks_enqueues_but_not_claims(app: App, monkeypatch: pytest.MonkeyPatch, alarm: Alarm) -> None:
     """``doctor`` reports it. The first enqueue's outcome is unknown, the next is rejected, and workers continue."""
     ran = threading.Event()
@@ -183,7 +180,6 @@ def test_broker_alarm_blocks_enqueues_but_not_claims(app: App, monkeypatch: pyte
         server.alarm(alarm, False)
 
 
-@extended
 def test_change_during_an_alarm_does_not_keep_new_workers_from_starting(monkeypatch: pytest.MonkeyPatch) -> None:
     server, namespace, ran = rabbitmq_server(), uuid.uuid4().hex, threading.Event()
     with closing(App(server.url(), namespace=namespace)) as producer:

@@ -19,7 +19,6 @@ from taskmq.state import TaskState
 from tests.stores.amqp.real_time import RealTime
 from tests.stores.factories import rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
-from tests.support.sizes import extended
 from tests.support.waiting import until
 from tests.unit.web.shop import links, opened
 
@@ -98,7 +97,6 @@ def full(kit: RealTime) -> Iterator[RealTime]:
     server.control("clear_policy", "full")
 
 
-@extended
 def test_a_dead_letter_that_the_broker_refuses_stays(full: RealTime) -> None:
     with pytest.raises(TransportError, match="506 RESOURCE_ERROR - a queue is at a length limit"):
         full.replay("A")

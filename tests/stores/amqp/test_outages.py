@@ -21,13 +21,11 @@ from taskmq.errors import OutcomeUnknown, TransportError
 from tests.stores.amqp.real_time import RealTime
 from tests.stores.sql.helpers import claim
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
-from tests.support.sizes import exhaustive, extended
 from tests.support.waiting import until
 
 pytestmark = GROUP
 
 
-@extended
 def test_shards_that_are_being_released_reconnect_once_after_an_outage(monkeypatch):
     # With this delay, a first attempt to reconnect is already consuming when a second one begins.
     monkeypatch.setattr(shards, "OUTAGE_RECONNECT_DELAY", 3.0)
@@ -58,7 +56,6 @@ def test_shards_that_are_being_released_reconnect_once_after_an_outage(monkeypat
         store.flush()
 
 
-@exhaustive
 def test_a_broker_killed_under_load_loses_nothing_that_it_confirmed() -> None:
     """Every task whose enqueue returned runs after the broker's restart, those of ordered partitions in order.
 

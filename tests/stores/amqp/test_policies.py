@@ -20,10 +20,9 @@ from tests.stores.amqp.real_time import RealTime
 from tests.stores.factories import rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.servers import free_port
-from tests.support.sizes import every_nth_case, extended
 from tests.support.waiting import until
 
-pytestmark = [GROUP, extended]
+pytestmark = GROUP
 
 DEAD = Find(states=[TaskState.FAILED])
 
@@ -156,7 +155,6 @@ def test_message_ttl_never_starts_a_delayed_task_early(under, monkeypatch):
 
 
 @pytest.mark.parametrize(("policy", "key"), [("ttl", "message-ttl"), ("expires", "expires")])
-@every_nth_case(2)
 def test_new_process_names_the_policy_that_removed_the_canary(policy, key, monkeypatch):
     monkeypatch.setattr("taskmq._stores.amqp.queue_registry.BUSY_TIMEOUT", 0.5)
     url, namespace = rabbitmq_server().url(), f"{policy}-{uuid.uuid4().hex[:12]}"

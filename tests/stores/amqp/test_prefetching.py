@@ -10,7 +10,6 @@ import pytest
 from taskmq._stores.amqp import claims
 from taskmq._stores.amqp.connection import RESERVED_CHANNELS
 from tests.support.rabbitmq_server import GROUP
-from tests.support.sizes import size
 from tests.support.waiting import until
 
 pytestmark = GROUP
@@ -45,7 +44,7 @@ def wait_for_deliveries(kit, waiting_counts):
 
 
 @pytest.mark.parametrize("consumer_channels", [2, 100])
-@pytest.mark.parametrize("seed", range(size(3, 20)))
+@pytest.mark.parametrize("seed", range(3))
 def test_each_claim_takes_the_highest_waiting_priority(kit, seed, consumer_channels):
     """New priorities appear during a backlog, and running tasks fill the consumers of the others."""
     for node in kit.store._settings.nodes:

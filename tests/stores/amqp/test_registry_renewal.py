@@ -11,7 +11,6 @@ from taskmq._stores.amqp import alarms, queue_registry
 from taskmq._stores.amqp.topology import MAX_RETURNS, QUORUM
 from taskmq._stores.registry import open_store
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
-from tests.support.sizes import extended
 from tests.support.waiting import until
 
 pytestmark = GROUP
@@ -60,7 +59,6 @@ def test_registry_stays_readable_when_the_alarm_check_times_out(store, monkeypat
     assert store._publish_link.generation == generation
 
 
-@extended
 def test_registry_stays_readable_during_an_alarm(store):
     assert_stays_readable(store)  # both connections have now enqueued
     rabbitmq_server().alarm("memory", True)

@@ -20,10 +20,7 @@ from taskmq._stores.base import Claim, IncompleteClaim
 from taskmq.cli.main import cli
 from tests.stores.sql.helpers import claim
 from tests.support.rabbitmq_server import rabbitmq_server, suspend_queues
-from tests.support.sizes import extended
 from tests.support.waiting import until
-
-pytestmark = extended  # not in the shared broker's group, which these tests would prolong by minutes of waiting
 
 
 @pytest.fixture

@@ -18,9 +18,8 @@ from taskmq.errors import ConfigError, StoreFull, TransportUnavailable
 from taskmq.state import TaskState
 from tests.stores.amqp.real_time import RealTime
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server, suspend_queues
-from tests.support.sizes import extended
 
-pytestmark = [GROUP, extended]
+pytestmark = GROUP
 
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 1_000_000}
 TASK_QUEUE = {**QUORUM, "x-consumer-timeout": 10**10}

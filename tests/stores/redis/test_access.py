@@ -31,7 +31,6 @@ from tests.stores.redis.helpers import (
     work_off,
 )
 from tests.support.servers import RedisServer, free_port
-from tests.support.sizes import every_nth_case
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])
 SECRET = "p@ss:w/o#r%d?&"
@@ -344,7 +343,6 @@ def test_volatile_eviction_policy_is_accepted() -> None:
 
 
 @both_modes
-@every_nth_case(2)
 def test_a_read_only_replica_is_named(lua: str) -> None:
     with own_server("--replicaof", "127.0.0.1 1") as server:
         store = open_store(server.url(lua=lua))

@@ -35,7 +35,6 @@ from taskmq.testing.clock import FakeClock
 from tests.stores.redis.helpers import documented_rules
 from tests.support.redis_cluster import RedisCluster, free_port, redis_cluster, wait_until
 from tests.support.servers import RedisServer
-from tests.support.sizes import every_nth_case
 
 QUEUES = tuple(f"q{number}" for number in range(12))
 
@@ -554,7 +553,6 @@ def _on(cluster: RedisCluster, port: int) -> list[str]:
 
 
 @pytest.mark.parametrize("maimed", ["on", "off"], indirect=True)
-@every_nth_case(2)
 def test_a_dead_master_stops_only_its_own_queues(
     maimed: tuple[str, RedisCluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,9 +30,6 @@ from tests.stores.redis.cluster_load import (
     replica_of,
 )
 from tests.support.redis_cluster import Node, RedisCluster, wait_until
-from tests.support.sizes import every_nth_case, exhaustive, extended
-
-pytestmark = extended
 
 
 @pytest.fixture(scope="module")
@@ -88,7 +85,6 @@ def _until_told(crew: Crew, codes: Sequence[str]) -> None:
 
 
 @pytest.mark.parametrize("lua", ["on", "off"])
-@every_nth_case(2)
 def test_slots_move_under_load(start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path, lua: str) -> None:
     """While four claimers work, the slots of all queues move: nothing is lost, doubled or out of order."""
     crew = start_crew(six.url(f"{tmp_path.name}:", lua=lua))
@@ -186,7 +182,6 @@ def test_a_killed_master_is_replaced_and_confirmed_enqueues_survive(
     assert [task_id for task_id, times in log.acked.items() if times > 1] == []
 
 
-@exhaustive
 def test_a_killed_masters_work_resumes_without_confirmation(
     start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path
 ) -> None:

@@ -18,9 +18,6 @@ from tests.stores.redis.proxy import Front
 from tests.support.redis_cluster import wait_until
 from tests.support.servers import free_port, redis_server
 from tests.support.signals import Gate
-from tests.support.sizes import extended
-
-pytestmark = extended
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])
 CLAIM = Claim(queues=["q"], limit=1, worker="w")

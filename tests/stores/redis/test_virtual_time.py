@@ -17,7 +17,6 @@ from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
 from tests.stores.redis.helpers import admin, message
 from tests.support.servers import redis_server
-from tests.support.sizes import every_nth_case
 
 TURN = 2**24
 LIMIT = 2**48
@@ -99,7 +98,6 @@ def stores(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[StorePair
 
 
 @pytest.mark.parametrize("seed", range(3))
-@every_nth_case(4)
 def test_rebase_preserves_claim_order(stores: StorePair, seed: int) -> None:
     """Claims, retries and newcomers around the limit give the memory model's answers, which has no limit."""
     rng = random.Random(seed)

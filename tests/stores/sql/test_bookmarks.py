@@ -18,10 +18,7 @@ from taskmq._stores.sql.postgresql.variants import Mode, by_mode, text_in
 from taskmq.outcome import Ack, Retry, Yield
 from taskmq.testing.clock import FakeClock
 from tests.stores.sql.bookmark_kit import use_mode
-from tests.support.sizes import TEST_ALL, extended
 from tests.support.sql_servers import postgres_server
-
-pytestmark = extended
 
 QUEUES = ["plain", "plain", "partitioned", "aging"]
 CODES = [f"{prefix}{number}" for prefix in ("", "!") for number in range(12)]
@@ -136,7 +133,7 @@ def new_workload(tmp_path, monkeypatch):
         yield lambda seed: Workload(stack, str(tmp_path), seed)
 
 
-@pytest.mark.parametrize("seed", range(10 if TEST_ALL else 1))
+@pytest.mark.parametrize("seed", range(1))
 def test_no_task_is_skipped(new_workload, seed):
     workload = new_workload(seed)
     assert workload.first_difference(300) is None

@@ -10,10 +10,9 @@ from taskmq._stores.registry import open_store
 from taskmq.outcome import Ack
 from tests.stores.sql.reads import new_place, rows_read
 from tests.stores.sql.server_faults import shared_server
-from tests.support.sizes import every_nth_case, size
 from tests.support.sql_fill import Server, fill_tasks
 
-EACH, BATCH = size(20_000, 100_000), 20
+EACH, BATCH = 20_000, 20
 
 
 @pytest.fixture(scope="module", params=["postgresql", "mariadb"])
@@ -38,7 +37,6 @@ def claims(store: Store, handler: str, n: int = BATCH) -> list[Delivery]:
     return deliveries
 
 
-@every_nth_case(3)
 def test_workers_claim_only_their_handlers_in_order(server: Server, schema_name: str) -> None:
     """Two workers with different handlers on one queue take turns; none of them meets what is the other's."""
     by_handler: dict[str, list[Delivery]] = {"x": [], "y": []}

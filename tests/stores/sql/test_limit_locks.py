@@ -11,9 +11,7 @@ from taskmq import Limit
 from taskmq._stores.sql.rows.limits import LimitRow
 from tests.stores.factories import STORES
 from tests.stores.scenarios.kit import Kit
-from tests.support.sizes import extended
 
-pytestmark = extended
 TIMEOUT = 30
 
 

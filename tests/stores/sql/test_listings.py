@@ -16,10 +16,7 @@ from taskmq.state import TaskState
 from tests.stores.sql.helpers import enqueue_all, message
 from tests.stores.sql.reads import new_place, rows_read
 from tests.stores.sql.server_faults import shared_server
-from tests.support.sizes import extended
 from tests.support.sql_fill import Server, SqliteFile
-
-pytestmark = extended
 
 MANY, PARTITIONS = 20_000, 5_000
 LINES, LATER, OTHERS = 1_000_000, 2_000_000, 3_000_000

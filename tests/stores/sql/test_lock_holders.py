@@ -14,7 +14,6 @@ from taskmq._stores.sql.postgresql import diagnostics as postgresql_diagnostics
 from taskmq._stores.sql.postgresql import lock_holders
 from tests.stores.sql.helpers import claim
 from tests.stores.sql.server_faults import Mariadb, shared_server
-from tests.support.sizes import extended
 from tests.support.waiting import until
 from tests.system.torture.proxy import Proxy, Silence
 
@@ -137,7 +136,6 @@ def test_doctor_names_the_holder_and_a_foreign_session_is_not_ended(side, locati
         assert sum(len(future.result(30)) for future in claims) == 1
 
 
-@extended
 @pytest.mark.parametrize(("call", "partition"), [("enqueue", "large"), ("claim", "large"), ("claim", None)])
 def test_slow_connection_that_makes_progress_is_not_ended(side, location, caplog, monkeypatch, call, partition):
     """The transfer takes longer than the read timeout, while another process needs the queue's lock."""

@@ -17,7 +17,6 @@ from taskmq._stores.sql.postgresql.user_transaction import MAX_SAVEPOINTS
 from tests.stores.sql.fleet_kit import while_locked
 from tests.stores.sql.helpers import work_off
 from tests.stores.sql.shared_database import SharedDatabase
-from tests.support.sizes import extended, size
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
@@ -40,9 +39,8 @@ def make_long(db, connection):
     return [db.send.using(connection=connection).enqueue().id for _ in range(MAX_SAVEPOINTS + 1)]
 
 
-@extended
 def test_concurrent_transactions_each_keep_one_count_row(db):
-    transactions, calls = size((4, 40), (12, 1000))
+    transactions, calls = (4, 40)
     all_open = threading.Barrier(transactions, timeout=120)
 
     def run_import(_):

@@ -31,11 +31,8 @@ from taskmq._stores.sql.statements.fragments import claimable
 from tests.stores.sql.helpers import churn, claim, enqueue_all, message
 from tests.stores.sql.reads import new_place, rows_read
 from tests.support.mariadb_server import MariadbServer, mariadb_server
-from tests.support.sizes import extended, size
 
-pytestmark = extended
-
-READY, LATER, PARTITIONS = size((30_000, 20_000, 10_000), (150_000, 100_000, 50_000))
+READY, LATER, PARTITIONS = (30_000, 20_000, 10_000)
 FAR = 1 << 60
 
 FILL = (

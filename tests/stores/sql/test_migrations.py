@@ -24,11 +24,8 @@ from tests.stores.sql.helpers import acknowledge, claim, enqueue, work_off
 from tests.stores.sql.server_faults import FaultableServer, shared_server
 from tests.stores.sql.tables import ENGINES, metadata
 from tests.support.mariadb_server import MariadbServer
-from tests.support.sizes import extended
 from tests.support.sql_fill import Server
 from tests.support.waiting import until
-
-pytestmark = extended
 
 TASKS = 1500
 COLUMN = "taskmq_tasks.failed_retention"

@@ -10,11 +10,8 @@ from taskmq.outcome import Ack, Retry
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
 from tests.stores.sql.helpers import acknowledge, claim, enqueue_all, work_off
-from tests.support.sizes import every_case
 
 TASK = App("memory://").ref("h", queue="q")
-
-pytestmark = every_case
 
 
 @pytest.fixture

@@ -17,12 +17,9 @@ from taskmq._stores.sql.postgresql.variants import Mode
 from tests.stores.sql.bookmark_kit import use_mode
 from tests.stores.sql.helpers import acknowledge, claim, enqueue, enqueue_all, message, work_off
 from tests.support.pgbouncer import pgbouncer
-from tests.support.sizes import every_nth_case, extended
 from tests.support.sql_servers import PostgresServer, postgres_server, programs
 from tests.support.waiting import until
 from tests.system.torture.proxy import Proxy
-
-pytestmark = extended
 
 PAGES = "SELECT sum(heap_blks_hit+heap_blks_read+idx_blks_hit+idx_blks_read) FROM pg_statio_user_tables"
 UNDO_MIGRATION = (
@@ -88,7 +85,6 @@ def count_pages(server, action):
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-@every_nth_case(3)
 def test_cost_of_a_task_stays_low_while_a_snapshot_is_old(stack, shape):
     server = start_server(stack)
     open_schema(server.url()).up()

@@ -17,7 +17,6 @@ from taskmq._stores.sql.postgresql.errors import connection_error
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 from tests.stores.sql.helpers import enqueue, message, work_off, work_off_by_all
 from tests.stores.sql.server_faults import FaultableServer, Mariadb, Postgres, private_server, shared_server
-from tests.support.sizes import every_case
 
 
 @pytest.fixture(params=["postgresql", "mariadb"])
@@ -82,7 +81,6 @@ def test_certificate_error_is_not_an_outage(error_text: str) -> None:
 
 @pytest.mark.parametrize("mark", "/?#")
 @pytest.mark.parametrize("scheme", ["redis", "postgresql", "mysql"])
-@every_case
 def test_password_with_url_delimiter_is_reported_and_hidden(scheme: str, mark: str) -> None:
     with pytest.raises(ConfigError, match="%2F, %3F or %23") as caught:
         open_store(f"{scheme}://me:hunter2{mark}hunter2@localhost/0")

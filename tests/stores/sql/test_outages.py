@@ -29,10 +29,7 @@ from tests.stores.sql.server_faults import (
     private_server,
     shared_server,
 )
-from tests.support.sizes import every_nth_case, extended
 from tests.support.waiting import until
-
-pytestmark = extended
 
 BOTH = ["postgresql", "mariadb"]
 RECOVERY = 5.0
@@ -293,7 +290,6 @@ def _old(store: Store) -> list[Finding]:
 # ── fills up ──
 
 
-@every_nth_case(2)
 def test_a_full_disk_refuses_enqueues_whole_and_loses_nothing(apart: FaultableServer) -> None:
     """An enqueue that finds no room stores nothing and says so; with room again all that was accepted is done.
 

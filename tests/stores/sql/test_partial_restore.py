@@ -11,10 +11,7 @@ from taskmq._stores.sql.postgresql.variants import Mode
 from taskmq.errors import ConfigError
 from tests.stores.sql.bookmark_kit import use_mode
 from tests.stores.sql.helpers import claim, enqueue, enqueue_all, message, work_off
-from tests.support.sizes import extended
 from tests.unit.server.databases import KINDS, database
-
-pytestmark = extended
 
 DERIVED_OBJECTS = {
     "sqlite": "SELECT 'DROP INDEX ' || name, sql FROM sqlite_master WHERE type='index' AND sql IS NOT NULL",

@@ -19,7 +19,6 @@ from taskmq.state import TaskState
 from tests.stores.sql.fleet_kit import lead, post_call, query
 from tests.stores.sql.helpers import acknowledge, claim, enqueue_all
 from tests.support.mariadb_server import mariadb_server
-from tests.support.sizes import extended
 
 TASK = App("memory://").ref("h", queue="q")
 CLAIM = Claim(queues=["q"], limit=2, worker="follower", runs=False)
@@ -141,7 +140,6 @@ def while_leading(store, call):
     return store._engine.write(work)
 
 
-@extended
 def test_worker_claims_alone_from_a_timeout_until_the_lock_is_free(leader, open_process):
     follower = open_process(read_timeout="3", timeout="1")
 
@@ -156,7 +154,6 @@ def test_worker_claims_alone_from_a_timeout_until_the_lock_is_free(leader, open_
         post_call(follower, (), CLAIM, die)
 
 
-@extended
 @pytest.mark.parametrize("open_process", ["mariadb"], indirect=True)
 def test_lock_of_a_lost_worker_ends_although_its_transaction_was_rolled_back(leader, open_process):
     store = open_process(read_timeout="3")
@@ -247,7 +244,6 @@ def test_plain_queue_shares_claims_only_without_a_fast_path(open_process, posted
     assert len(requests) == posted_count
 
 
-@extended
 @pytest.mark.parametrize("privileges", ["USAGE", "SELECT", "SELECT, INSERT, UPDATE", "SELECT, UPDATE, DELETE"])
 def test_missing_privilege_on_mysql_is_reported_only_for_a_queue_with_partitions(privileges, caplog):
     server, user = mariadb_server(), uuid.uuid4().hex
@@ -265,7 +261,6 @@ def test_missing_privilege_on_mysql_is_reported_only_for_a_queue_with_partitions
             assert caplog.text.count("cannot share their claims") == len(caplog.records) == warning_count
 
 
-@extended
 @also_pooled
 def test_concurrent_workers_run_each_task_once_and_in_order(open_process):
     stores, started = [open_process() for _ in range(6)], []

@@ -23,10 +23,7 @@ from tests.stores.sql.helpers import acknowledge, claim, enqueue, enqueue_all, m
 from tests.stores.sql.server_faults import FaultableServer, Mariadb, private_server, shared_server
 from tests.support.mysqldb import need_mysqldb
 from tests.support.silent_proxy import SilentProxy
-from tests.support.sizes import extended
 from tests.support.waiting import until
-
-pytestmark = extended
 
 
 @pytest.fixture(params=["postgresql", "mariadb"])

@@ -33,3 +33,13 @@ def groups(size: int, seed: int = 0) -> list[tuple[type[Feature], ...]]:
                 partners[feature] -= group
             selected.append(tuple(sorted(group, key=FEATURES.index)))
     return selected
+
+
+def covering_each_feature(candidates: list[tuple[type[Feature], ...]]) -> list[tuple[type[Feature], ...]]:
+    """Return few of these groups that together contain every feature."""
+    uncovered, selected = set(FEATURES), []
+    while uncovered:
+        selected.append(max(candidates, key=lambda group: len(uncovered.intersection(group))))
+        assert uncovered.intersection(selected[-1]), f"no group has {uncovered}"
+        uncovered.difference_update(selected[-1])
+    return selected

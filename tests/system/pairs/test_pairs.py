@@ -8,16 +8,16 @@ import pytest
 
 from taskmq import TaskMQError
 from tests.support.rabbitmq_server import GROUP
-from tests.support.sizes import TEST_ALL, sample
 from tests.support.work import require_starts
 from tests.system.pairs import page, rejections
 from tests.system.pairs.backends import open_backend
 from tests.system.pairs.features import FEATURES
 from tests.system.pairs.scenario import Feature, Scenario, is_rejection
-from tests.system.pairs.selection import ALL_PAIRS, groups
+from tests.system.pairs.selection import ALL_PAIRS, covering_each_feature, groups
 
 MIN_STARTS = 2
 GROUPS = groups(size=5)
+EACH_FEATURE = covering_each_feature(GROUPS)
 DEPLOYMENTS = [{"deploy_after": runs, "crashes": crashes} for runs in (1, 2) for crashes in (False, True)]
 
 
@@ -56,12 +56,7 @@ def test_promise_is_broken_if_the_feature_is_off(feature: type[Feature], folder:
             scenario.features[0].check()
 
 
-@pytest.mark.parametrize(
-    ("store", "features"),
-    [case(store, pair) for store in ("sqlite", "redis", "postgresql") for pair in ALL_PAIRS]
-    if TEST_ALL
-    else [case("sqlite", pair) for pair in rejections.PAIRS],
-)
+@pytest.mark.parametrize(("store", "features"), [case("sqlite", pair) for pair in rejections.PAIRS])
 def test_pair(store: str, features: Sequence[type[Feature]], folder: Path) -> None:
     verify(store, features, folder)
 
@@ -70,8 +65,8 @@ def test_pair(store: str, features: Sequence[type[Feature]], folder: Path) -> No
     ("store", "features", "deployment"),
     [
         case(store, group, DEPLOYMENTS[index % len(DEPLOYMENTS)])
-        for store, count in {"sqlite": len(GROUPS), "redis": 16, "postgresql": 8}.items()
-        for index, group in sample(store, list(enumerate(GROUPS)), count)
+        for store, selection in {"sqlite": GROUPS, "redis": EACH_FEATURE, "postgresql": EACH_FEATURE}.items()
+        for index, group in enumerate(selection)
     ],
 )
 def test_group_of_pairs(store: str, features: Sequence[type[Feature]], deployment: dict, folder: Path) -> None:
@@ -84,10 +79,13 @@ def test_groups_contain_every_pair_that_is_not_rejected() -> None:
 
 
 def cells() -> Iterator:
+    """Yield the cells of the stores that ``test_group_of_pairs`` does not cover, and every rejection."""
     for store, rejected in rejections.STORES.items():
         ignored = [feature for name, feature in rejections.IGNORED if name == store]
         supported = [feature for feature in FEATURES if feature not in (*rejected, *ignored)]
-        for feature in (*sample(store, supported, 2), *sample(store, list(rejected), min(3, len(rejected)))):
+        if store in ("memory", "sqlite", "redis", "postgresql"):
+            supported = []
+        for feature in (*supported, *rejected):
             yield case(store, [feature])
 
 

@@ -2,7 +2,6 @@
 
 python -m tests.system.planted_faults            all faults
 python -m tests.system.planted_faults redis      the faults whose names contain this text
-python -m tests.system.planted_faults --sample   the sample that CI plants for each commit
 """
 
 import os
@@ -17,12 +16,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import SimpleQueue
 
-from tests.support.sizes import SAMPLE, every_nth, size
 from tests.system.planted_faults.faults import FAULTS, ROOT, PlantedFault
 
 FAILURE = re.compile(r"^FAILED: .*(--seeds \d+|--call \S+) -v\n  (\w+):|^FAILED \S+::(\w+)", re.MULTILINE)
 MAX_OUTPUT_LENGTH = 3000
-SAMPLE_STEP = size(5, 1)
 
 
 def copy_project(folder: Path) -> Path:
@@ -55,7 +52,6 @@ def run_check(fault: PlantedFault, project: Path) -> subprocess.CompletedProcess
     source = path.read_text()
     environment = os.environ | {
         "PYTHONPATH": str(project),
-        "TASKMQ_TEST_ALL": "1",
         # By default, concurrent runs of pytest share a folder, which each of them cleans up before its summary.
         "PYTEST_ADDOPTS": shlex.quote(f"--basetemp={project / 'tmp'}"),
     }
@@ -75,10 +71,7 @@ def write_source(path: Path, source: str) -> None:
 
 
 def main() -> int:
-    if sys.argv[1:] == ["--sample"]:
-        names = every_nth("planted faults", list(FAULTS), SAMPLE_STEP, SAMPLE)
-    else:
-        names = [name for name in FAULTS if all(text in name for text in sys.argv[1:])]
+    names = [name for name in FAULTS if all(text in name for text in sys.argv[1:])]
     process_count = min(4, os.cpu_count() or 1, len(names) or 1)
     with tempfile.TemporaryDirectory(prefix="planted") as folder, ThreadPoolExecutor(process_count) as pool:
         projects: SimpleQueue[Path] = SimpleQueue()

@@ -12,7 +12,6 @@ import taskmq
 from taskmq import Debounce, IdempotencyConflict, TaskMQError
 from taskmq.options import TaskOptions
 from tests.support.inbox import ENGINES
-from tests.support.sizes import sample
 from tests.system.routes import differences, routes
 from tests.system.routes.differences import CELLS, Raises
 from tests.system.routes.routes import ROUTES, WORK, Site
@@ -62,22 +61,21 @@ def open_site(request):
         yield open_site
 
 
-def cases(name, combinations, sqlite_count, server_count):
-    """Return a sample of the combinations for each store. A server's own store is SQLite."""
-    for store in ("sqlite", *SERVERS):
+def cases(combinations, *servers):
+    """Return every combination on SQLite, and on these servers. A taskmq server's own store is SQLite."""
+    for store in ("sqlite", *servers):
         possible = [
             combination
             for combination in combinations
             if not (store != "sqlite" and routes.Http in combination)
             and (store in ENGINES or not any(getattr(kind, "needs_sql", False) for kind in combination))
         ]
-        count = min(len(possible), sqlite_count if store == "sqlite" else server_count)
-        for combination in sample(f"{name} {store}", possible, count):
+        for combination in possible:
             yield pytest.param(store, *combination, id="-".join([store, *(kind.__name__ for kind in combination)]))
 
 
 @pytest.mark.filterwarnings("ignore:(?s).*task attribute is deprecated")  # Celery's own ``priority``
-@pytest.mark.parametrize(("store", "route", "rule"), list(cases("cell", list(product(ROUTES, RULES)), 1000, 4)))
+@pytest.mark.parametrize(("store", "route", "rule"), list(cases(list(product(ROUTES, RULES)))))
 def test_task_keeps_the_rule_or_differs_as_listed(open_site, store, route, rule):
     expected = CELLS.get((route, rule), rule.expected)
     with open_site(store, route) as site:
@@ -118,8 +116,8 @@ AFTER_ROWS = [pair for pair in ROUTE_PAIRS if pair[0] is routes.Row]
 @pytest.mark.parametrize(
     ("store", "first", "second"),
     [
-        *cases("rows", AFTER_ROWS, 100, 3),
-        *cases("order", [pair for pair in ROUTE_PAIRS if pair not in AFTER_ROWS], 12, 1),
+        *cases(AFTER_ROWS, *SERVERS),
+        *cases([pair for pair in ROUTE_PAIRS if pair not in AFTER_ROWS]),
     ],
 )
 def test_two_routes_keep_one_order(open_site, store, first, second):
@@ -140,7 +138,7 @@ def keep(rule):
     return [pair for pair in ROUTE_PAIRS if applying.issuperset(pair)]
 
 
-@pytest.mark.parametrize(("store", "first", "second"), list(cases("key", keep(Key), 14, 1)))
+@pytest.mark.parametrize(("store", "first", "second"), list(cases(keep(Key))))
 def test_two_routes_share_one_key(open_site, store, first, second):
     with open_site(store) as site:
         *senders, numbers = share_handler(site, (first, second), key="invoice-7", expires="1h", ordered_by="acme/7")
@@ -155,7 +153,7 @@ def test_two_routes_share_one_key(open_site, store, first, second):
 
 
 @pytest.mark.parametrize(
-    ("store", "first", "second"), list(cases("debounce", [(routes.Row, routes.Call), (routes.Call, routes.Row)], 2, 2))
+    ("store", "first", "second"), list(cases([(routes.Row, routes.Call), (routes.Call, routes.Row)], *SERVERS))
 )
 def test_last_debounced_call_wins(open_site, store, first, second):
     with open_site(store) as site:
@@ -166,7 +164,7 @@ def test_last_debounced_call_wins(open_site, store, first, second):
         assert [task.kwargs["number"] for task in site.records()] == [1]
 
 
-@pytest.mark.parametrize(("store", "route"), list(cases("framework", [(routes.Django,), (routes.CeleryTask,)], 2, 1)))
+@pytest.mark.parametrize(("store", "route"), list(cases([(routes.Django,), (routes.CeleryTask,)], *SERVERS)))
 def test_framework_follows_an_earlier_row(open_site, store, route):
     with open_site(store, route) as site:
         rule = Order(route(site))

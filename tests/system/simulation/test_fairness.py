@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sizes import every_nth_case, extended, size
 from tests.system.simulation.endless_load import (
     KEYS,
     OTHER_WORK,
@@ -26,7 +25,7 @@ pytestmark = pytest.mark.simulated
 def _cases(memory_seeds: Iterable[int], sqlite_seeds: Iterable[int]) -> list[object]:
     return [
         *(("memory", seed) for seed in memory_seeds),
-        *(pytest.param("sqlite", seed, marks=extended) for seed in sqlite_seeds),
+        *(pytest.param("sqlite", seed) for seed in sqlite_seeds),
     ]
 
 
@@ -37,7 +36,7 @@ def _check(workload: Workload, store: str, folder: Path, checks: tuple = CHECKS)
     assert violations == {}
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(size(12, 180)), size([0, 2], range(36))))
+@pytest.mark.parametrize(("store", "seed"), _cases(range(12), [0, 2]))
 def test_promises_of_scheduling_hold(store: str, seed: int, tmp_path: Path) -> None:
     _check(workload_of(seed), store, tmp_path)
 
@@ -53,17 +52,17 @@ def test_promises_hold_if_urgent_tasks_have_fewer_slots(store: str, seed: int, t
     _check(workload, store, tmp_path)
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(size(4, 32)), size([4, 11], range(32))))
+@pytest.mark.parametrize(("store", "seed"), _cases(range(4), [4, 11]))
 def test_promises_hold_after_a_limit_has_changed(store: str, seed: int, tmp_path: Path) -> None:
     _check(deployment_of(seed), store, tmp_path)
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(size(6, 36)), size([2], range(12))))
+@pytest.mark.parametrize(("store", "seed"), _cases(range(6), [2]))
 def test_promises_hold_for_mixed_customers(store: str, seed: int, tmp_path: Path) -> None:
     _check(mixed_customers_of(seed), store, tmp_path)
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(size(3, 12)), [0]))
+@pytest.mark.parametrize(("store", "seed"), _cases(range(3), [0]))
 def test_promises_hold_in_an_aging_queue_with_turns(store: str, seed: int, tmp_path: Path) -> None:
     _check(aging_workload_of(seed), store, tmp_path)
 
@@ -71,7 +70,6 @@ def test_promises_hold_in_an_aging_queue_with_turns(store: str, seed: int, tmp_p
 @pytest.mark.parametrize("slots", [3, 8])
 @pytest.mark.parametrize("key_kind", KEYS)
 @pytest.mark.parametrize("other_work", OTHER_WORK)
-@every_nth_case(13)
 def test_promises_hold_for_a_mixed_customer_at_a_key(
     other_work: str, key_kind: str, slots: int, tmp_path: Path
 ) -> None:

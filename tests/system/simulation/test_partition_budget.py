@@ -9,7 +9,6 @@ import pytest
 
 from taskmq import App, Budget, Defer, InvalidArgument, Limit, QueueConfig, Retry, TaskFailed, current
 from taskmq._stores.base import Claim
-from tests.support.sizes import size
 
 pytestmark = pytest.mark.simulated
 
@@ -94,7 +93,7 @@ def _check_budget(service):
             assert any(second - 12 < start <= second for start in starts), f"a stall with budget left at {second}"
 
 
-@pytest.mark.parametrize("seed", range(size(1, 20)))
+@pytest.mark.parametrize("seed", [0])
 def test_customer_starts_tasks_exactly_while_it_has_budget(seed):
     service = Service(seed)
     service.run(has_incidents=True)

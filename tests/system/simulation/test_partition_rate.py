@@ -8,7 +8,6 @@ import pytest
 
 from taskmq import InvalidArgument, Limit, Partition, Rate
 from taskmq._rules import claim
-from tests.support.sizes import every_nth_case, size
 from tests.system.simulation.shop import Shop
 
 pytestmark = pytest.mark.simulated
@@ -54,7 +53,6 @@ def test_no_tokens_collect_behind_a_paused_key() -> None:
 
 @pytest.mark.parametrize("orders", [0, 100])
 @pytest.mark.parametrize("limit", ["slots", "rate"])
-@every_nth_case(3)
 def test_backlog_is_parked_at_most_twice_for_each_start(
     limit: str, orders: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -81,7 +79,7 @@ def _is_at_rate(rate: Rate, ages: list[float]) -> bool:
     return sum(age < 1.1 * rate.per for age in ages) >= rate.count
 
 
-@pytest.mark.parametrize("seed", range(size(6, 12)))
+@pytest.mark.parametrize("seed", range(6))
 def test_customer_is_reported_at_its_plan_only_when_it_is(seed: int) -> None:
     random, rate = Random(seed), [Rate.window(5, 20), Rate(count=1, per=4, burst=1)][seed % 2]
     shop = Shop(partition_rate=rate, partition_max_running=2)

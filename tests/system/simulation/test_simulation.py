@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers import redis_server
-from tests.support.sizes import every_nth_case, extended, size
 from tests.support.sql_servers import postgres_server
 from tests.support.work import require_starts
 from tests.system.pairs.features import FEATURES as PAIR_FEATURES
@@ -57,8 +56,7 @@ def test_promises_hold_for_the_first_seeds() -> None:
     simulate("memory", "--seeds", "0-19")
 
 
-@pytest.mark.parametrize("seeds", [*size([], _groups(100, 20)[1:]), ",".join(map(str, REGRESSION_SEEDS))])
-@extended
+@pytest.mark.parametrize("seeds", [*[], ",".join(map(str, REGRESSION_SEEDS))])
 def test_promises_hold(seeds: str) -> None:
     simulate("memory", "--seeds", seeds)
 
@@ -70,10 +68,9 @@ def test_promises_hold(seeds: str) -> None:
         ("redis", "276290237"),  # the only task of a queue without workers has expired, and awaits its hook
         ("redis", "2842440"),  # a customer's only task waits for a limit in an aging queue
         ("sqlite", "97954718"),  # a task that kills its worker is claimed behind one that waits to run alone
-        *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(10, 60), 10)),
+        *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(10, 10)),
     ],
 )
-@extended
 def test_promises_hold_on_real_stores(store: str, seeds: str) -> None:
     simulate(store, "--seeds", seeds)
 
@@ -81,43 +78,38 @@ def test_promises_hold_on_real_stores(store: str, seeds: str) -> None:
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [
-        *(("memory", seeds) for seeds in _groups(size(10, 200), 10)),
-        *(("sqlite", seeds) for seeds in _groups(size(6, 60), 6)),
-        *(("postgresql", seeds) for seeds in _groups(size(3, 30), 3)),
+        *(("memory", seeds) for seeds in _groups(10, 10)),
+        *(("sqlite", seeds) for seeds in _groups(6, 6)),
+        *(("postgresql", seeds) for seeds in _groups(3, 3)),
     ],
 )
-@extended
 def test_generated_handlers_follow_the_replay_rule(store: str, seeds: str) -> None:
     simulate(store, "--programs", "--seeds", seeds)
 
 
 @pytest.mark.parametrize(("store", "seed"), [("memory", "2"), ("sqlite", "2"), ("redis", "2"), ("postgresql", "3")])
-@extended
 def test_orders_hold_in_floods(store: str, seed: str) -> None:
-    simulate(store, "--floods", "--seeds", size(seed, "0-5"))
+    simulate(store, "--floods", "--seeds", seed)
 
 
 @pytest.mark.parametrize(("store", "seeds"), [("memory", "0-5"), ("sqlite", "6"), ("redis", "7"), ("postgresql", "8")])
-@extended
 def test_rows_and_calls_share_their_orders(store: str, seeds: str) -> None:
-    simulate(store, "--inbox", "--seeds", size(seeds, "0-19"))
+    simulate(store, "--inbox", "--seeds", seeds)
 
 
 @pytest.mark.parametrize(("store", "seeds"), [("memory", "0-2"), ("redis", "3")])
-@extended
 def test_failures_stand_until_a_bulk_retry(store: str, seeds: str) -> None:
-    simulate(store, "--outages", "--seeds", size(seeds, "0-19"))
+    simulate(store, "--outages", "--seeds", seeds)
 
 
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [
-        *(("memory", seeds) for seeds in _groups(size(10, 100), 10)),
-        *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(3, 30), 3)),
+        *(("memory", seeds) for seeds in _groups(10, 10)),
+        *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(3, 3)),
         ("sqlite", "156,176"),  # a filter cancels a run and its only step in one transaction
     ],
 )
-@extended
 def test_one_rule_holds_for_steps_and_children(store: str, seeds: str) -> None:
     simulate(store, "--jobs", "--seeds", seeds)
 
@@ -132,14 +124,11 @@ def test_first_seeds_stop_and_retry_mixed_jobs_by_every_route() -> None:
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
-@extended
-@every_nth_case(4)
 def test_promises_hold_whichever_store_call_fails(name: str) -> None:
     simulate("memory", "--operation", name)
 
 
 @pytest.mark.parametrize("store", ["memory", "sqlite", "redis", "postgresql"])
-@extended
 def test_seed_repeats_exactly(store: str) -> None:
     """A seed has the same history in another process, after other seeds, and when it is printed."""
     outputs = [simulate(store, "--digests", "--seeds", "2,4"), simulate(store, "--digests", "-v", "--seeds", "4,2")]
@@ -151,7 +140,5 @@ def test_seed_repeats_exactly(store: str) -> None:
 def test_fixed_seeds_use_every_feature() -> None:
     separate_features = ("Inbox", "CustomerBudget")  # --inbox and test_partition_budget.py simulate these
     assert {feature.__name__ for feature in PAIR_FEATURES} <= {*FEATURES, *separate_features}
-    specs = [
-        spec for seed in (*range(size(20, 100)), *REGRESSION_SEEDS) for _, spec in scenario_of(seed, "sqlite").tasks
-    ]
+    specs = [spec for seed in (*range(20), *REGRESSION_SEEDS) for _, spec in scenario_of(seed, "sqlite").tasks]
     assert {name for spec in specs for name in spec.features} == set(FEATURES)

@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from taskmq import Limit, Partition, Rate
-from tests.support.sizes import every_nth_case, exhaustive
 from tests.system.simulation.shop import Shop
 
 pytestmark = pytest.mark.simulated
@@ -47,7 +46,6 @@ def test_backlogs_share_time(load: str) -> None:
 
 
 @pytest.mark.parametrize("load", LOADS)
-@every_nth_case(10)
 def test_backlogs_share_time_on_sqlite(load: str, tmp_path: Path) -> None:
     assert 0.85 < _part_of_fair_time(Shop(f"sqlite:///{tmp_path}/tasks.db?synchronous=off"), load) < 1.15
 
@@ -61,7 +59,7 @@ def test_backlogs_that_share_starts_do_not_share_time() -> None:
     assert _part_of_fair_time(Shop(share="starts"), "one slow customer") < 0.25
 
 
-@pytest.mark.parametrize("slow_count", [1, pytest.param(32, marks=exhaustive)])
+@pytest.mark.parametrize("slow_count", [1, 32])
 def test_quick_customer_gets_its_time_if_other_tasks_take_100_times_longer(slow_count: int) -> None:
     shop, fair_slots = Shop(), 8 / (1 + slow_count)
     for number in range(slow_count):

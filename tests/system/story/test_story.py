@@ -16,7 +16,6 @@ from taskmq._stores.registry import open_schema
 from tests.support.mariadb_server import mariadb_server
 from tests.support.redis_cluster import redis_cluster
 from tests.support.servers import redis_server
-from tests.support.sizes import extended, size
 from tests.support.sql_servers import postgres_server, programs
 from tests.support.work import require_starts
 from tests.system.story import steps
@@ -110,8 +109,7 @@ def history_on_sqlite(seed: int, *, uses_server_subset: bool):
         return list(play(Service(partial(create_sqlite, folder), uses_server_subset=uses_server_subset), seed))
 
 
-@extended
-@pytest.mark.parametrize("seed", size([0, 1], range(8)))
+@pytest.mark.parametrize("seed", [0, 1])
 def test_store_shows_what_sqlite_shows(store, seed):
     store_name, create_store = store
     service = Service(create_store, uses_server_subset=store_name == "server")

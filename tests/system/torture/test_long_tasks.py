@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.sizes import extended
 from tests.system.torture.cell import torment
 from tests.system.torture.long_tasks import Findings
 
@@ -39,7 +38,6 @@ def test_each_violation_is_found(event: dict[str, Any], credit: str, finding: st
     assert [*findings.lost(), *findings.repeated()] == ([finding] if finding else [])
 
 
-@extended
 def test_killed_worker_repeats_no_stored_step_and_no_credit(tmp_path: Path) -> None:
     verdict = torment("postgresql", ["kill-worker"], tmp_path, ["checkpoints", "credits"])
     assert verdict.passed, verdict

@@ -4,11 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sizes import every_case, extended
 from tests.support.work import require_starts
 from tests.system.torture.cell import stage_incident, torment
 
-pytestmark = extended
 MIN_STARTS = 50
 
 
@@ -53,7 +51,6 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
         ("sqlite", "crashing-task"),
     ],
 )
-@every_case
 def test_workers_recover_from_incident(tmp_path: Path, store: str, incident: str) -> None:
     verdict = stage_incident(store, incident, tmp_path, outage=2.0)
     assert verdict.passed, verdict

@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.servers import RedisServer
-from tests.support.sizes import every_nth_case
 from tests.unit.celery.project import Project
 
 APP = "tests.unit.celery.faults.app:app"
@@ -44,7 +43,6 @@ def server():
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-@every_nth_case(3)
 def test_project_observes_the_same_on_both_workers(fault, server, tmp_path_factory):
     database = f"redis+socket://{server.socket}?virtual_host="
     environment = {"FAULT": fault, "REDIS_SOCKET": str(server.socket), "RESULTS": f"{database}1", "C_FORCE_ROOT": "1"}

@@ -7,11 +7,8 @@ import pytest
 
 from taskmq import App, TaskState
 from taskmq._utils import system
-from tests.support.sizes import extended
 from tests.support.waiting import until
 from tests.unit.celery.project import Project
-
-pytestmark = extended
 
 WORKER = ("-m", "taskmq", "worker", "proj:app", "--log-level", "warning")
 NOTE = """

@@ -16,7 +16,6 @@ from taskmq.celery.worker import load
 from taskmq.cli.move import command
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.servers import redis_server
-from tests.support.sizes import extended
 from tests.support.waiting import until
 from tests.unit.celery.project import Project, define
 
@@ -45,7 +44,6 @@ def _quick_ping(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(takeover, "PING_TIMEOUT", 0.05)
 
 
-@extended
 def test_interrupted_move_runs_every_task_once(
     old: Any, app: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

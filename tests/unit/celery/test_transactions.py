@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.support.sizes import every_nth_case
 from tests.unit.celery.django_settings import SETTINGS, database_settings
 from tests.unit.celery.project import Project
 
@@ -55,7 +54,6 @@ print(revoked.state)
 
 
 @pytest.mark.parametrize(("vendor", "reply"), [("postgresql", "awaited"), ("sqlite", "cannot wait for a task before")])
-@every_nth_case(2)
 def test_revoked_task_never_runs_and_awaited_task_runs_once(tmp_path, vendor, reply):
     modules = {"proj": PROJECT, "settings": SETTINGS.format(database=database_settings(vendor, tmp_path))}
     project = Project(tmp_path, modules, DJANGO_SETTINGS_MODULE="settings")

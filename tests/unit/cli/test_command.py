@@ -10,7 +10,6 @@ import pytest
 
 from taskmq._utils.extras import how_to_install
 from taskmq.cli import main
-from tests.support.sizes import every_nth_case
 from tests.unit.cli.project import Taskmq, tasks
 
 HEAVY = ("sqlalchemy", "alembic", "rich", "asyncio", "sqlite3", "taskmq._worker", "taskmq._stores.sql")
@@ -32,7 +31,6 @@ def loaded_by(*arguments: str) -> set[str]:
     "arguments",
     [("--help",), ("--version",), *((name, "--help") for name in COMMANDS)],
 )
-@every_nth_case(6)
 def test_help_loads_nothing_heavy(project: Path, arguments: tuple[str, ...]) -> None:
     """Asking for help or the version loads no database, worker, event loop or table printer."""
     assert loaded_by(*arguments) == set()

@@ -11,7 +11,6 @@ import pytest
 from taskmq import App, TaskState
 from taskmq._worker.lifecycle.os_signals import SignalWaiter
 from tests.support.launchers import launch
-from tests.support.sizes import every_nth_case
 from tests.support.waiting import until
 from tests.unit.celery.project import Project
 
@@ -32,7 +31,6 @@ STOPS = [
 ]
 
 
-@every_nth_case(4)
 @pytest.mark.parametrize("kind", ["threads", "processes", "celery"])
 @pytest.mark.parametrize(("launcher", "target"), STOPS)
 def test_one_stop_lets_the_running_task_finish(tmp_path, launcher, target, kind):

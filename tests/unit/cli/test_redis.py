@@ -15,7 +15,6 @@ from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq._stores.registry import open_store
 from taskmq.outcome import Dead, Outcome
 from tests.support.servers import redis_server
-from tests.support.sizes import every_nth_case
 from tests.unit.cli.project import Ran, Taskmq
 
 SHOP = """
@@ -138,7 +137,6 @@ def test_dead_letters_are_listed_shown_replayed_and_purged(shop: Shop) -> None:
     assert shop.store.get([ids[2]]) == [None]
 
 
-@every_nth_case(2)
 def test_a_worker_runs_what_is_enqueued_and_shows_in_status(shop: Shop) -> None:
     ids = [shop.put("shop.send", f'["{name}", 2]') for name in "ab"]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}

@@ -30,7 +30,6 @@ from taskmq.outcome import Dead
 from taskmq.web.formatting import plain
 from tests.stores.factories import URLS
 from tests.support.servers import free_port
-from tests.support.sizes import every_case, size
 from tests.unit.cli.project import URL, Taskmq, opened
 
 MARKER = "zq"
@@ -102,7 +101,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 
 def test_masked_url_contains_no_part_of_the_password() -> None:
-    for url in urls("db.example:1", size(200, 5000)):
+    for url in urls("db.example:1", 200):
         assert MARKER not in without_secrets(url) + origin_of(url), url
 
 
@@ -118,7 +117,7 @@ def test_errors_and_their_causes_contain_no_password(host: str) -> None:
         lambda url: open_schema(url).up(),
         lambda url: Client(url, CREDENTIALS),
     ]
-    for url in urls(host, size(8, 100)):
+    for url in urls(host, 8):
         for opener in openers:
             with pytest.raises(TaskMQError) as caught:
                 opener(url)
@@ -131,7 +130,6 @@ def test_errors_and_their_causes_contain_no_password(host: str) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["postgresql", "mysql", "redis", "redis+sentinel", "amqp"])
-@every_case
 def test_frames_of_a_failed_connection_contain_no_password(host: str, scheme: str, monkeypatch) -> None:
     monkeypatch.setenv("TASKMQ_URL", f"{scheme}://me:{MARKER}@{host}/0")
     with closing(App()) as app, pytest.raises(TaskMQError) as caught:
@@ -140,7 +138,6 @@ def test_frames_of_a_failed_connection_contain_no_password(host: str, scheme: st
 
 
 @pytest.mark.parametrize("name", ["postgresql", "mariadb", "redis"])
-@every_case
 def test_frames_of_a_failed_later_connection_contain_no_password(name: str, tmp_path, monkeypatch) -> None:
     with closing(App(URLS[name](tmp_path))) as app:
         settings = (app.store._runner.server if name == "redis" else app.store._engine).settings
@@ -178,7 +175,7 @@ def test_commands_print_no_password(taskmq: Taskmq, host: str) -> None:
         ("move", "--to", "memory://", "--from"),
     )
     rng = random.Random(3)
-    for url in urls(host, size(3, 40)):
+    for url in urls(host, 3):
         ran = taskmq("--debug", *rng.choice(commands), url)
         assert ran.code not in (0, 70), ran
         assert MARKER not in ran.out + ran.err, url
@@ -223,7 +220,7 @@ def test_postgresql_receives_an_unencoded_password_unchanged(secret: str) -> Non
 
 
 def test_escaped_json_decodes_to_the_same_value() -> None:
-    for text in hostile_texts(size(200, 5000)):
+    for text in hostile_texts(200):
         assert json.loads(escape_controls(json.dumps(text, ensure_ascii=False))) == text
         assert_safe(plain(text))
 
@@ -242,7 +239,7 @@ def test_log_records_are_sanitized(logger: str, formatter: logging.Formatter) ->
     handler = logging.StreamHandler(stream)
     handler.setFormatter(formatter)
     log.addHandler(handler)
-    hostile = list(hostile_texts(size(50, 1000)))
+    hostile = list(hostile_texts(50))
     try:
         for text in hostile:
             log.error("failed: %s", text, exc_info=ValueError(text), extra={"note": {"nested": [text]}})
@@ -254,7 +251,7 @@ def test_log_records_are_sanitized(logger: str, formatter: logging.Formatter) ->
 
 
 def test_commands_escape_stored_text(taskmq: Taskmq) -> None:
-    for text in hostile_texts(size(3, 30)):
+    for text in hostile_texts(3):
         with App(URL) as app:
             task_id = app.ref("h").enqueue(text).id
         with opened() as store:

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from taskmq import App, TaskFailed, __version__
-from tests.support.sizes import every_nth_case
 
 POOLS = ("threads", "solo", "asyncio", "processes")
 SHOP = """
@@ -56,7 +55,6 @@ def working(
 
 
 @pytest.mark.parametrize("pool", POOLS)
-@every_nth_case(2)
 def test_log_lines_of_a_handler_name_its_task(project: Path, pool: str) -> None:
     """In every pool the user's own loggers tell task, handler, queue, attempt; a failure has its traceback."""
     with working(project, "--pool", pool, "--log-format", "json") as (app, _):

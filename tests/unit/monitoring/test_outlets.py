@@ -8,10 +8,7 @@ from pathlib import Path
 import pytest
 from cryptography.fernet import Fernet
 
-from tests.support.sizes import every_case, extended
 from tests.unit.celery.project import ROOT, Project
-
-pytestmark = extended
 
 SECRETS = {"QUOTED": "correct-horse", "VARIABLE": "battery-staple", "ENCRYPTED": "measles-in-ward-7"}
 """In the sequence of the table's columns."""
@@ -220,7 +217,6 @@ def test_sentry_gets_no_value_of_an_attempt_with_secrets(tmp_path, is_instrument
 
 
 @pytest.mark.parametrize("scheme", ["postgresql", "mysql", "redis", "amqp"])
-@every_case
 def test_password_of_a_store_that_is_down_does_not_reach_sentry(tmp_path, scheme):
     program = """
         import reports, sentry_sdk, taskmq

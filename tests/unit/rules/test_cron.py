@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from taskmq._rules.cron import check_cron, check_zone, ticks
 from taskmq.errors import InvalidArgument
-from tests.support.sizes import size
 
 MINUTE = timedelta(minutes=1)
 WARSAW, LORD_HOWE = "Europe/Warsaw", "Australia/Lord_Howe"
@@ -125,7 +124,7 @@ def test_random_expressions_agree_with_brute_force() -> None:
     """Random expressions, six hours each, around all changes of offset in thirteen zones."""
     chance = random.Random(11)
     transitions = [(zone, at) for zone in map(ZoneInfo, ZONES) for at in changes(zone)]
-    for _ in range(size(150, 1000)):
+    for _ in range(150):
         zone, at = chance.choice(transitions)
         after = at + MINUTE * chance.randint(-300, 700)
         until = after + timedelta(hours=6)

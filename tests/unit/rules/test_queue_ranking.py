@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 from taskmq._model.validation import MAX_PRIORITY
 from taskmq._rules import claim
 from taskmq._rules.queue_ranking import in_turn
-from tests.support.sizes import size
 
 PRIORITIES = st.lists(st.sampled_from([0, 0, 0, 5]), min_size=1, max_size=6)
 QUEUES = st.lists(
@@ -35,7 +34,7 @@ def _taken(picks: Sequence[claim.Pick]) -> list[tuple[str, claim.Key, float]]:
     return [(queue.name, key, queue.served) for queue, _, key in picks]
 
 
-@settings(max_examples=size(150, 500))
+@settings(max_examples=150)
 @given(QUEUES, st.integers(1, 6))
 def test_top_ranked_queues_give_same_claims_as_all(specs: list[Wanted], n: int) -> None:
     want = _taken(claim.choose([_queue(number, spec) for number, spec in enumerate(specs)], n))

@@ -11,7 +11,6 @@ import pytest
 
 from taskmq._server.claims.actions import Accepted, Cancelled, Empty, Error, Release, SendTasks, Start
 from taskmq._server.claims.scheduler import ClaimPool
-from tests.support.sizes import every_nth_case
 
 APPS, QUEUES, CONNS = 5, ("a", "b", "c"), 12
 
@@ -171,7 +170,6 @@ def run(seed: int, make: Callable[[], ClaimPool] = ClaimPool, steps: int = 400) 
 
 
 @pytest.mark.parametrize("block", range(10))
-@every_nth_case(2)
 def test_random_programs_keep_the_invariants(block: int) -> None:
     """In 300 random programs no bound is exceeded, no wake is missed, and every claim gets one answer."""
     for seed in range(block * 30, block * 30 + 30):

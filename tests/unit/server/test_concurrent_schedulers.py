@@ -13,7 +13,6 @@ from taskmq._server.database import migrations, tenants
 from taskmq._server.database.engine import Database
 from tests.support.guarded import GuardedProcess, freeze
 from tests.support.servers import redis_server
-from tests.support.sizes import every_nth_case
 from tests.support.waiting import until
 from tests.system.torture import clocks
 from tests.unit.server.commands import ROOT
@@ -32,7 +31,6 @@ def environment(url: str) -> str:
 
 
 @pytest.mark.parametrize(("store", "crew"), [("postgresql", "server worker " * 3), ("redis", "worker worker")])
-@every_nth_case(2)
 def test_tick_creates_one_task_across_nodes(store: str, crew: str, tmp_path: Path) -> None:
     """With clocks ten minutes apart, the process that fires ticks is frozen, resumed and killed."""
     if store == "redis":

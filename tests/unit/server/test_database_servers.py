@@ -24,7 +24,6 @@ from taskmq._protocol.codes import SUBPROTOCOL
 from taskmq._server.claims.actions import Start
 from taskmq._server.claims.scheduler import ClaimPool
 from taskmq._stores.base import Enqueue
-from tests.support.sizes import extended
 from tests.unit.server.commands import ROOT
 from tests.unit.server.databases import database
 from tests.unit.server.kit import Running, Socket, running, token
@@ -223,7 +222,6 @@ def check_turns(pool: Watched) -> None:
         assert now != last or before & able == {now}, "two turns, while the other one waited for both"
 
 
-@extended
 def test_fifty_queues_and_a_hundred_connections_win_no_turns(secure: Running) -> None:
     """One statement at a time: while an application waits, the other one has at most one turn."""
     apps = applications(secure, {"A": 50, "B": 1}, 1000)

@@ -11,10 +11,7 @@ from taskmq._server.database import migrations
 from taskmq._server.database.engine import Database
 from taskmq._stores.registry import open_store
 from taskmq._stores.sql.constants import LINE_INDEX
-from tests.support.sizes import extended
 from tests.unit.server.databases import KINDS, database, shape
-
-pytestmark = extended
 
 
 @pytest.fixture(params=KINDS)

@@ -12,7 +12,6 @@ import pytest
 
 from taskmq.client import Client, Execution, Worker
 from tests.support.servers import free_port, missing
-from tests.support.sizes import exhaustive
 from tests.support.waiting import until
 from tests.unit.server.commands import PLACE, ROOT, run, server
 from tests.unit.server.databases import database
@@ -104,7 +103,6 @@ def create_database(path: Path, *database: str) -> str:
     return credentials
 
 
-@exhaustive
 def test_restarting_one_server_after_the_other_refuses_no_submit(tmp_path: Path) -> None:
     """Each submit is taken at its first try while both servers are restarted, and each task runs."""
     credentials, ports = create_database(tmp_path), [free_port(), free_port()]
@@ -123,7 +121,6 @@ def test_restarting_one_server_after_the_other_refuses_no_submit(tmp_path: Path)
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
-@exhaustive
 def test_killed_server_loses_no_tasks(kind: str, tmp_path: Path) -> None:
     """Every accepted task runs once, because the worker resumes on the other server without losing a lease."""
     database_option = "--database", database(kind, tmp_path)

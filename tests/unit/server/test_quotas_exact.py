@@ -19,7 +19,6 @@ from taskmq._server.stores import Stores
 from taskmq._stores.base import Claim, Enqueue
 from taskmq._stores.common.server_store import FinishTask, QuotaReached, StartTask
 from taskmq.outcome import Ack
-from tests.support.sizes import every_nth_case
 from tests.unit.server.databases import KINDS, database
 
 CLIENTS = 50
@@ -71,7 +70,6 @@ def messages(count: int) -> list[Message]:
     ]
 
 
-@every_nth_case(3)
 def test_concurrent_requests_never_exceed_quota(deployment: Deployment) -> None:
     """Of fifty submits as many are taken as may wait; no more run at a time, nor start, than may."""
     rates = {"submit_rate": StartRate(45, HOUR), "start_rate": StartRate(30, HOUR)}

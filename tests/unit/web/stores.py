@@ -9,7 +9,6 @@ import pytest
 from tests.support.mariadb_server import mariadb_server
 from tests.support.redis_cluster import redis_cluster
 from tests.support.servers import redis_server
-from tests.support.sizes import extended
 from tests.support.sql_servers import postgres_server
 
 URLS: dict[str, Callable[[Path], str]] = {
@@ -20,6 +19,4 @@ URLS: dict[str, Callable[[Path], str]] = {
     "postgresql": lambda folder: postgres_server().url(postgres_server().place(str(folder))),
     "mariadb": lambda folder: mariadb_server().url(mariadb_server().place(str(folder))),
 }
-on_each_store = pytest.mark.parametrize(
-    "app", [pytest.param(name, marks=() if name == "memory" else extended) for name in URLS], indirect=True
-)
+on_each_store = pytest.mark.parametrize("app", list(URLS), indirect=True)

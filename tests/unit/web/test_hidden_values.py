@@ -19,7 +19,6 @@ from taskmq.outcome import Ack, Dead
 from taskmq.testing.clock import FakeClock
 from taskmq.web.pages import tasks as tasks_page
 from tests.stores.factories import STORES
-from tests.support.sizes import every_nth_case
 from tests.unit.web.shop import end, forms, links, opened, text
 
 OVERRIDE = "\N{RIGHT-TO-LEFT OVERRIDE}"
@@ -46,7 +45,6 @@ def search_pages(visitor, query):
 
 
 @pytest.mark.parametrize("max_page_size", [None, 21])
-@every_nth_case(5)
 def test_search_pages_do_not_depend_on_hidden_values(app, monkeypatch, max_page_size):
     monkeypatch.setattr("taskmq._operate.why.search.SCAN_SIZE", 30)
     monkeypatch.setattr(app.store, "max_page_size", max_page_size, raising=False)
@@ -111,7 +109,6 @@ def nested(depth):
 
 
 @pytest.mark.parametrize("depth", [600, 985, 100_000])
-@every_nth_case(5)
 def test_deeply_nested_values_break_no_page(app, depth):
     deep = Message(id=new_id(), queue="default", handler="h", body=encode(Envelope(args=msgspec.Raw(nested(depth)))))
     app.store.enqueue(Enqueue(messages=[deep]))
@@ -129,7 +126,6 @@ def test_deeply_nested_values_break_no_page(app, depth):
         assert other.id in visitor.get("/tasks?q=plain").body.decode()
 
 
-@every_nth_case(2)
 def test_changed_cursor_is_not_an_outage(app):
     app.enqueue_many(app.ref("h").message(number) for number in range(3))
     end(app, "default", Dead("failed", "ValueError: no"), 1)

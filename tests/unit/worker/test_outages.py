@@ -24,7 +24,6 @@ from taskmq.errors import ConfigError
 from tests.stores.redis.helpers import admin, documented_rules, own_server
 from tests.stores.sql.server_faults import Mariadb, Postgres, private_server
 from tests.support.servers import free_port
-from tests.support.sizes import every_nth_case
 
 SHOP = """
 import os
@@ -180,7 +179,6 @@ def _until(process: Any, expected_text: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", PLACES)
-@every_nth_case(3)
 def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) -> None:
     """A worker that is rejected at startup waits, and stops promptly on request. While its server is down it is alive
     but not ready. It logs each later fault and recovery once, and then resumes work.

@@ -9,7 +9,6 @@ import pytest
 from taskmq import App, ConfigError, InvalidArgument, Retry, TaskState
 from taskmq.testing import Sandbox
 from tests.support.signals import TIMEOUT
-from tests.support.sizes import every_nth_case
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated
@@ -56,7 +55,6 @@ def worker_command(folder, pool):
 
 
 @pytest.mark.parametrize("pool", POOLS, ids="".join)
-@every_nth_case(2)
 @pytest.mark.real_time
 def test_a_worker_opens_resources_once_and_claims_nothing_if_one_fails(pool, tmp_path):
     command = worker_command(tmp_path, pool)

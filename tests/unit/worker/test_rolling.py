@@ -5,12 +5,10 @@ import sys
 
 import pytest
 
-from tests.support.sizes import exhaustive
 from tests.unit.worker.rolling import POOLS
 
 
 @pytest.mark.parametrize("pool", POOLS)
-@exhaustive
 def test_rolling_restarts_lose_and_repeat_nothing(pool: str) -> None:
     """Workers replaced under load hand back what they hold and end what they run: every task runs exactly once."""
     command = [sys.executable, "-m", "tests.unit.worker.rolling", "4", pool]

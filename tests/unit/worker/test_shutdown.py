@@ -19,7 +19,6 @@ from taskmq._stores.base import Claim
 from taskmq.outcome import Yield
 from tests.support.faulty import Faulty
 from tests.support.signals import TIMEOUT, Gate, Record
-from tests.support.sizes import every_nth_case
 
 pytestmark = pytest.mark.simulated
 
@@ -317,7 +316,6 @@ def process(tmp_path: Path, pool: str) -> Process:
 
 @ALL_POOLS
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-@every_nth_case(3)
 @pytest.mark.real_time
 def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number: signal.Signals) -> None:
     """SIGTERM in the middle of 300 tasks: exit code 0, none left running, and each is executed exactly once."""
@@ -347,7 +345,6 @@ def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number
 
 
 @ALL_POOLS
-@every_nth_case(3)
 @pytest.mark.real_time
 def test_a_second_signal_ends_the_grace(process: Process) -> None:
     with App(process.url) as app:

@@ -14,10 +14,10 @@ from tests.support.inbox import ENGINES, Sender
 from tests.support.redis_cluster import redis_cluster
 from tests.support.servers import redis_server
 
-_EXTENDED = (*ENGINES[1:], "postgresql+redis", "mariadb+cluster", "sqlite+redis")
+_SERVERS = (*ENGINES[1:], "postgresql+redis", "mariadb+cluster", "sqlite+redis")
 
 
-@pytest.fixture(params=["sqlite", *(pytest.param(name, marks=pytest.mark.extended) for name in _EXTENDED)])
+@pytest.fixture(params=["sqlite", *_SERVERS])
 def layout(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

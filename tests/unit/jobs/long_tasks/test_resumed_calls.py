@@ -12,7 +12,6 @@ from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.outcome import Suspend
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
-from tests.support.sizes import extended
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated
@@ -95,7 +94,6 @@ def test_message_that_a_deployment_has_added_ends_a_wait(app):
         assert handle.result(5) == "withdraw"
 
 
-@extended
 @pytest.mark.real_time
 @pytest.mark.parametrize("store", ["sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
 def test_any_message_or_post_wakes_only_the_wait_for_the_first(store, tmp_path):

@@ -15,7 +15,6 @@ from taskmq._stores.common.aborted import DECLARATION_TTL
 from taskmq._worker.execution.deaths import settle_and_react
 from taskmq._worker.execution.executor import Executor
 from taskmq.testing import Sandbox
-from tests.support.sizes import every_nth_case
 
 
 class Row(NamedTuple):
@@ -133,7 +132,6 @@ def run(shop):
     return dead_ids
 
 
-@every_nth_case(6)
 @pytest.mark.parametrize("days", [0, 8])
 @pytest.mark.parametrize("in_bulk", [False, True], ids=["by id", "in bulk"])
 @pytest.mark.parametrize(("ending", "role"), CASES)

@@ -43,7 +43,6 @@ from tests.stores.graphs import random_edges
 from tests.stores.scenarios.places import LEASE, Factory, Places, us
 from tests.support.rabbitmq_server import GROUP
 from tests.support.signals import TIMEOUT
-from tests.support.sizes import every_nth_case, size
 
 EXAMPLES = int(os.environ.get("TASKMQ_EXAMPLES", "0"))
 QUEUES = ("free", "holding", "narrow")
@@ -417,7 +416,7 @@ class BrokerProgram(Program):
 def run_programs(
     kind: type[Program], factory: Factory, count: int, folder: Path, log: pytest.LogCaptureFixture
 ) -> None:
-    for seed in range(EXAMPLES or size(count, 5 * count)):
+    for seed in range(EXAMPLES or count):
         log.clear()
         with Places(factory, folder) as environment:
             program = kind(environment, seed)
@@ -435,7 +434,6 @@ def run_programs(
     ("store", "count"),
     [("memory", 20), ("sqlite", 4), ("postgresql", 2), ("mariadb", 2), ("redis", 4), ("redis-cluster", 3)],
 )
-@every_nth_case(2)
 def test_every_task_finishes_or_doctor_names_its_blocker(
     store: str, count: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -20,7 +20,6 @@ from taskmq.state import TaskState
 from taskmq.web import Access, Dashboard
 from taskmq.web.pages.tasks import STATE_LABELS
 from tests.support.servers import RedisServer
-from tests.support.sizes import every_nth_case, exhaustive
 from tests.support.waiting import until
 from tests.unit.web.shop import Visitor, text, worker
 
@@ -137,8 +136,7 @@ def check_reasons(app):
             assert not (task.parked and reason.rule == "turn")
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=exhaustive) for seed in range(2, 12))])
-@every_nth_case(2)
+@pytest.mark.parametrize("seed", [0, 1, *(seed for seed in range(2, 12))])
 def test_counts_equal_the_listings_and_each_waiting_task_has_one_reason(app, seed):
     rng = random.Random(seed)
     suspend_some_tasks(app, rng.randint(1, 3))

@@ -12,10 +12,7 @@ import pytest
 from taskmq import App, Retry, TaskFailed
 from taskmq._worker.services import health
 from tests.support.processes import is_running
-from tests.support.sizes import every_nth_case, extended
 from tests.support.waiting import until
-
-pytestmark = extended
 
 PROJECT = """
 import atexit, ctypes, os, random, shutil, signal, subprocess, sys, tempfile, threading, time
@@ -349,7 +346,6 @@ def test_pool_continues_while_the_hook_of_a_crashed_task_hangs(app, tmp_path, bl
 
 
 @pytest.mark.parametrize("preload", ["--preload", "--no-preload"])
-@every_nth_case(2)
 def test_frozen_child_is_replaced_and_its_task_loses_no_attempt(app, tmp_path, preload):
     (tmp_path / "short-unresponsive-timeout").touch()
     with run_worker(tmp_path, "--concurrency", "1", preload):
