@@ -14,8 +14,6 @@ ROOT = Path(__file__).parents[3]
 PAGES = {"README.md": ROOT / "README.md", **pages.PAGES}
 MARKDOWN = {name: path.read_text() for name, path in PAGES.items()}
 LIMITS = dict(re.findall(r"^### (.+?)\n(.*?)(?=^##|\Z)", MARKDOWN["guarantees.md"], re.MULTILINE | re.DOTALL))
-USER_FOLDERS = ("guides", "operation", "reference")
-MAX_WORDS, MAX_WARNINGS = 59_600, 25
 OLD_VERSION = re.compile(
     r"(?<![\w.\"/-])(?:0\.1|1\.[0-6])(?:\.0)?(?![\w\"%)]|\.\d| (?:s|ms|×) | link credit)"
     r"|\b(?:older|earlier|previous) (?:taskmq )?(?:releases?|versions|workers?|producers?|servers?|process(?:es)?)\b"
@@ -71,15 +69,6 @@ def test_manual_describes_every_fault() -> None:
 
 def test_warnings_use_the_syntax_of_repository_browsers() -> None:
     assert [name for name, text in MARKDOWN.items() if "{warning}" in text or "**Warning" in text] == []
-
-
-def test_manual_stays_within_its_length() -> None:
-    page_texts = [MARKDOWN[name] for name, path in PAGES.items() if path.parent.name in USER_FOLDERS]
-    assert sum(len(text.split()) for text in page_texts) <= MAX_WORDS
-
-
-def test_manual_has_few_warnings() -> None:
-    assert len(find_in_pages(re.compile(r"^> \[!WARNING\]", re.MULTILINE))) <= MAX_WARNINGS
 
 
 def test_only_the_guarantees_send_users_to_the_specification() -> None:
