@@ -10,7 +10,6 @@ from sphinx.application import Sphinx
 
 import taskmq
 
-sys.path.insert(0, str(Path(__file__).parents[1]))  # store.py imports from tests/
 sys.path.insert(0, str(Path(__file__).parent))
 
 from commands import reference

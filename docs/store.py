@@ -3,13 +3,14 @@
 import re
 from pathlib import Path
 
-from sqlalchemy import MetaData
-
 import taskmq
-from taskmq._server.database.tables import metadata as of_a_server
-from tests.stores.sql.tables import metadata as of_every_store
 
-LUA = Path(taskmq.__file__).parent / "_stores" / "redis" / "lua"
+PACKAGE = Path(taskmq.__file__).parent
+LUA = PACKAGE / "_stores" / "redis" / "lua"
+TABLE = re.compile(r"CREATE TABLE IF NOT EXISTS (\w+) \(  -- (.*)\n((?: .*\n)+)")
+COLUMN = re.compile(
+    r"^ +(?:/\* .*? \*/ )?([a-z]\w*) (DOUBLE PRECISION|[A-Z]+(?:\(\d+\))?).*?(?:  -- (.*))?$", re.MULTILINE
+)
 KEY = re.compile(r"-- ([a-z]+(?::<\S*(?:<[^>]*>\S*)*)?)(?:\s{2,}(\S.*))?")
 MORE = re.compile(r"--\s{7,}(\S.*)")
 OTHERS = {
@@ -48,17 +49,17 @@ def _row(name: str, *cells: str) -> str:
     return f"| `{name}` | " + " | ".join(cell.replace("|", "\\|").replace("<", "&lt;") for cell in cells) + " |\n"
 
 
-def _sql(metadata: MetaData) -> str:
+def _sql(folder: str) -> str:
+    """Describe the tables of a ``schema.sql``. A column that differs between engines has its last definition."""
     text = ""
-    for table in metadata.sorted_tables:
-        text += (
-            f"### {table.name}\n\n{(table.comment or '').capitalize()}.\n\n| column | type | meaning |\n|---|---|---|\n"
-        )
-        text += "".join(_row(column.name, str(column.type), column.comment or "") for column in table.columns) + "\n"
+    for table, comment, body in sorted(TABLE.findall((PACKAGE / folder / "schema.sql").read_text())):
+        columns = {name: cells for name, *cells in COLUMN.findall(body)}
+        text += f"### {table}\n\n{comment.capitalize()}.\n\n| column | type | meaning |\n|---|---|---|\n"
+        text += "".join(_row(name, *cells) for name, cells in columns.items()) + "\n"
     return text
 
 
 def tables() -> dict[str, str]:
     """The name of each part of the page → its Markdown."""
     keys = "| key | what it is |\n|---|---|\n" + "".join(_row(key, what) for key, what in redis_keys().items())
-    return {"redis": keys, "sql": _sql(of_every_store), "server": _sql(of_a_server)}
+    return {"redis": keys, "sql": _sql("_stores/sql/schema"), "server": _sql("_server/database")}

@@ -16,13 +16,14 @@ from click.testing import CliRunner
 from taskmq._stores.connections.reconnect import RecoverableConfigError
 from taskmq._stores.registry import open_schema, open_store
 from taskmq._stores.sql.constants import ADDED_TABLES, LINE_INDEX, ORDER_INDEX
+from taskmq._stores.sql.schema import plan
 from taskmq._stores.sql.schema.migrations import Plan
 from taskmq._stores.sql.schema.plan import store_plan
+from taskmq._stores.sql.schema.scripts import read_script
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError, TransportError
 from tests.stores.sql.helpers import acknowledge, claim, enqueue, work_off
 from tests.stores.sql.server_faults import FaultableServer, shared_server
-from tests.stores.sql.tables import ENGINES, metadata
 from tests.support.mariadb_server import MariadbServer
 from tests.support.sql_fill import Server
 from tests.support.waiting import until
@@ -210,14 +211,10 @@ def test_everything_is_commented(server: Server, empty: str) -> None:
     open_schema(server.url(empty)).up()
     engine = "mariadb" if isinstance(server, MariadbServer) else "postgresql"
     comments = {(table, column): text for table, column, text in server.execute(COMMENTS[engine].format(place=empty))}
-    dialect_name = "postgresql" if engine == "postgresql" else "mysql"
-    tables = [table for table in metadata.tables.values() if dialect_name in table.info.get("engines", ENGINES)]
-    meant = {(table.name, ""): table.comment for table in tables}
-    meant |= {
-        (table.name, column.name): column.comment for table in tables for column in table.columns if column.comment
-    }
-    assert None not in meant.values()
-    assert {at: comments.get(at) for at in meant} == meant
+    tables = read_script(Path(plan.__file__).parent, "postgresql" if engine == "postgresql" else "mysql", "")
+    assert [name for name in tables if not name.endswith("_seq") and not comments[name, ""]] == []
+    assert comments["taskmq_tasks", ""] == "unfinished tasks"
+    assert comments["taskmq_queues", "namespace"] == "the app's namespace, or the server's environment id"
     assert server.execute(FOREIGN[engine].format(place=empty)) == []
 
 

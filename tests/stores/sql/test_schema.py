@@ -1,4 +1,4 @@
-"""The generated SQL file is current, and the stores work without SQLAlchemy."""
+"""The SQL files agree with the code that uses them, and the stores work without SQLAlchemy."""
 
 import subprocess
 import sys
@@ -7,14 +7,34 @@ from pathlib import Path
 import pytest
 
 from taskmq._server.database import tables
+from taskmq._stores.sql import constants
+from taskmq._stores.sql.id_ranges import SPARE_IDS
 from taskmq._stores.sql.schema.contents import read_contents
+from taskmq._stores.sql.schema.plan import store_plan
 from taskmq._stores.sql.schema.scripts import read_script
-from tests.stores.sql.make_schema import PATH, build_script
 from tests.unit.server.databases import KINDS, database
 
 
-def test_sql_file_matches_the_table_definitions() -> None:
-    assert PATH.read_text() == build_script(), "run make schema after changing tables.py"
+@pytest.mark.parametrize(
+    ("engine", "name", "expression"),
+    [
+        ("sqlite", constants.STOPPED_INDEX, constants.STOPPED),
+        ("sqlite", constants.AGING_INDEX, constants.ELIGIBLE_IN_AGING),
+        ("sqlite", constants.LINE_INDEX, constants.UNPROMOTED),
+        ("sqlite", constants.ORDER_INDEX, constants.UNPROMOTED_IN_ORDER_ON_SQLITE),
+        ("sqlite", constants.STEP_INDEX, constants.WAITING_IN_ORDER),
+        ("sqlite", "due_period", constants.DUE_PERIOD),
+        ("sqlite", "due_customer", constants.DUE_CUSTOMER),
+        ("postgresql", constants.LINE_INDEX, f"{constants.DUE_PERIOD}, {constants.DUE_CUSTOMER}"),
+        ("postgresql", constants.LINE_INDEX, constants.UNPROMOTED),
+        ("postgresql", constants.ORDER_INDEX, constants.UNPROMOTED_IN_ORDER),
+        ("postgresql", "taskmq_flow_seq", f"START WITH {SPARE_IDS + 1}"),
+    ],
+)
+def test_schema_has_the_expressions_that_statements_use(engine: str, name: str, expression: str) -> None:
+    """A planner uses a partial index only for a statement that has its condition."""
+    lines = "\n".join(statement for table in store_plan(engine).tables.values() for statement in table).splitlines()
+    assert any(f" {name} " in line and expression in line for line in lines)
 
 
 def test_server_knows_every_column_of_its_tables() -> None:
