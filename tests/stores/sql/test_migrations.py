@@ -84,6 +84,25 @@ def test_an_empty_database_gets_the_newest_schema(server: Server, empty: str) ->
     assert schema.up() == []
 
 
+def test_retired_indexes_leave_the_tasks_and_keep_their_names(server: Server, empty: str) -> None:
+    """A process of 3.0 does not start without the names."""
+    schema, is_mysql = open_schema(server.url(empty)), isinstance(server, MariadbServer)
+    schema.up()
+    names = ("ix_taskmq_tasks_moment", "ix_taskmq_tasks_urgent")
+    for name in names:
+        server.execute(f"DROP INDEX {name}" + " ON taskmq_flows" * is_mysql, empty)
+        server.execute(f"CREATE INDEX {name} ON taskmq_tasks (expires_at)", empty)
+    assert schema.status().steps == schema.up() != []
+    assert schema.status().steps == []
+    indexes = (
+        f"SELECT index_name AS name, table_name FROM information_schema.statistics WHERE table_schema='{empty}'"
+        if is_mysql
+        else f"SELECT indexname AS name, tablename FROM pg_indexes WHERE schemaname='{empty}'"
+    )
+    rows = server.execute(f"SELECT * FROM ({indexes}) indexes WHERE name IN {names}")
+    assert sorted(rows) == [(name, "taskmq_flows" if is_mysql else "taskmq_schema") for name in names]
+
+
 def test_store_opens_only_after_the_newest_tables_are_added(server: Server, empty: str) -> None:
     """The migration does not change the version, so older processes can restart."""
     schema = open_schema(server.url(empty))

@@ -1,12 +1,13 @@
 """Budgets, reported costs and paused limit keys, as applications use them."""
 
 import importlib
-import json
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from taskmq import App, Budget, Defer, InvalidArgument, Limit, Rate, TaskState, current
+from taskmq._jobs.schedules import scheduler
 from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq._stores.facts import BROKER_WITH_STATE
 from taskmq.metrics import as_text, of_store
@@ -133,12 +134,14 @@ def test_workflow_pays_only_when_a_handler_runs() -> None:
         assert app.limit("llm").info().spent == 20 + 9 + 29
 
 
-def test_schedule_keeps_its_budget_in_a_form_that_older_workers_reject() -> None:
+def test_schedule_keeps_its_budget() -> None:
     app, limit = App("memory://"), Limit("llm", 2, budget="100/h", cost=30)
     schedule = app.schedule("nightly", app.ref("ask").using(limit=limit).message(), cron="0 3 * * *")
     assert schedule.run().info().limit == limit
-    (version,) = json.loads(app.store.schedules()[0].versions)
-    assert "key" not in version["definition"]["task"]["limit"]
+    (row,) = app.store.schedules()
+    row_of_3_0 = replace(row, versions=row.versions.replace('"limit":{"key":', '"limit":{"budget_key":'))
+    assert row_of_3_0 != row
+    assert scheduler.read(row_of_3_0).schedule == scheduler.read(row).schedule
 
 
 def test_long_task_pays_for_each_wake_up() -> None:

@@ -107,22 +107,9 @@ local function change_turns(queue, settings)
 end
 
 -- Record which settings of a new plan roll_out.lua must copy into the partitions.
---
--- planned:<q>  the names of the plan's settings. Release 1.3 can drop the plan from conf:<q> while partitions keep it
 local function begin_rollout(queue, plan)
   local former_plan, key = queue.plan or NONE, queue_key('rollout', queue.name)
-  local names_key = queue_key('planned', queue.name)
-  local former_names = redis.call('GET', names_key) or ''
-  local names = (plan.max_running and ' max_running' or '') .. (plan.rate and ' rate' or '')
-    .. (plan.budget and ' budget' or '')
-  if names ~= '' then
-    write('SET', names_key, names)
-  elseif former_names ~= '' then
-    write('DEL', names_key)
-  end
-  local function is_changed(name)
-    return plan[name] ~= former_plan[name] or (not plan[name] and match(former_names, name))
-  end
+  local function is_changed(name) return plan[name] ~= former_plan[name] end
   if queue.flows == 0 or not (is_changed('max_running') or is_changed('rate') or is_changed('budget')) then return end
   local unfinished = redis.call('GET', key) or '0'
   local rollout = int_text(max(now, match(unfinished, '%d+') + 1))

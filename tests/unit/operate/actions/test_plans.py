@@ -13,7 +13,6 @@ from taskmq._operate.why.explain import reasons
 from taskmq._rules.partition_settings import ROLLOUT_SLICE
 from taskmq._stores.base import Settle, Settlement
 from taskmq._stores.common import reordering
-from taskmq._stores.redis import records
 from taskmq._stores.redis.inspect import RedisInspect
 from taskmq._stores.sql.operations import plans
 from taskmq.control import PartitionControl
@@ -107,17 +106,6 @@ def test_idle_customers_do_not_prevent_a_change_of_order(kit: Kit, monkeypatch: 
     assert kit.claim(9) == ["x1", "y1", "z1"]
     with pytest.raises(InvalidArgument, match="3 partitions"):
         kit.store.change_queue("q", {"order": "strict"})
-
-
-@pytest.mark.parametrize("kit", ["redis", "redis-cluster"], indirect=True)
-@pytest.mark.parametrize("plan", [{"partition_rate": "1/h"}, {"partition_max_running": 1}], ids=str)
-def test_plan_that_an_old_release_dropped_can_be_removed(kit: Kit, plan: dict[str, Any]) -> None:
-    kit.configure(**plan)
-    kit.enqueue(*names("t", 4), partition="x")
-    assert len(kit.claim(9)) == 1
-    kit.store._runner.command("SET", kit.store._at_queue("q").of_queue("conf", "q"), records.conf(QueueConfig()))
-    kit.store.change_queue("q", dict.fromkeys(plan))
-    assert len(kit.claim(9)) == 3
 
 
 def test_removal_of_an_absent_plan_keeps_the_rate_of_tasks(kit: Kit) -> None:
