@@ -23,10 +23,11 @@ KEYS = "a broker stores no idempotency keys"
 
 _FAMILIES = {
     CLOCK: "delays retries leases poison expiry",
-    NO_RECORDS: "results progress cancel inspect listings stats watch missed dead_letters control",
+    NO_RECORDS: "results progress cancel inspect listings stats watch missed dead_letters control "
+    "backlogs transfer narrow_reads",
     NO_GLOBAL_RULES: "gates queued rates limits key_rates key_turns parking partition_limits capabilities turns "
     "fairness crowds customers mixed_tasks shares partition_rates "
-    "budgets limit_control limit_rules",
+    "budgets limit_control limit_rules customer_settings handler_pauses",
     NO_RUNS: "runs batches",
     f"a broker cannot replace a waiting task; {SUPPORTING_STORES}": "debounce replacing",
     f"one retention applies to all outcomes; {SUPPORTING_STORES}": "failed_retention",
@@ -34,6 +35,7 @@ _FAMILIES = {
     f"a step cannot wait for others on a broker; {SUPPORTING_STORES}": "workflows steps",
     f"a broker cannot keep values with a task; {SUPPORTING_STORES}": "checkpoints endings",
     f"ticks are decided in a database: {STATE}": "schedules",
+    "a broker cannot join a database transaction": "transactions",
     KEYS: "idempotency",
 }
 _SCENARIOS = {

@@ -1,6 +1,9 @@
 """The values of long tasks: fenced writes, messages that wake a suspended task, and their lifetime (model.md §14)."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+
+import pytest
 
 from taskmq._model.ids import new_id
 from taskmq._model.message import Delivery
@@ -18,6 +21,7 @@ from taskmq._rules.checkpoints import (
 )
 from taskmq._stores.base import Maintain, Store, Wait
 from taskmq._stores.values.checkpoints import Sent
+from taskmq.errors import ConfigError
 from taskmq.outcome import Suspend
 from taskmq.state import TaskState
 from tests.stores.scenarios.kit import LEASE, Kit, names, needs, us
@@ -393,3 +397,26 @@ def run_now_keeps_the_order_of_a_partition(kit: Kit) -> None:
     assert kit.claim() == []
     assert kit.store.end_delays([kit.id("A")]) == [True]
     assert kit.work_off() == ["A", "B", "C"]
+
+
+def new_task_finds_no_values_of_a_deleted_task_with_its_id(kit: Kit) -> None:
+    """``forget_predecessors`` deletes what a deleted task has left, and keeps the values of existing tasks (§14)."""
+    kit.enqueue("deleted", "running", retention=0)
+    kit.claim(2)
+    for name in ("deleted", "running"):
+        assert kit.store.save_checkpoints(kit.delivery(name), {STEP: ONE})
+    kit.ack("deleted")
+    task_ids = [kit.id("deleted"), kit.id("running")]
+    kit.store.forget_predecessors(task_ids, None)
+    assert kit.store.load_checkpoints(task_ids) == [{}, {STEP: ONE}]
+
+
+def only_a_server_clears_checkpoints_for_its_client(kit: Kit) -> None:
+    """A server deletes the values of a failed task, and any other store rejects the call (base.py)."""
+    kit.enqueue("A")
+    kit.claim()
+    assert kit.store.save_checkpoints(kit.delivery("A"), {STEP: ONE})
+    kit.die("A")
+    with nullcontext() if kit.store.facts.remote else pytest.raises(ConfigError):
+        kit.store.clear_checkpoints([kit.id("A")], None)
+    assert kit.store.load_checkpoints([kit.id("A")]) == [{} if kit.store.facts.remote else {STEP: ONE}]

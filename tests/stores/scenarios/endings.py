@@ -10,11 +10,11 @@ from taskmq._model.ids import new_id
 from taskmq._rules.checkpoints import HAS_CHILDREN, OUTCOMES, POST, SEPARATOR, topic_key
 from taskmq._stores.base import Settle, Settlement, Store
 from taskmq._stores.common.aborted import TAG
-from taskmq._stores.values.endings import DEATH_LEASE, PendingEnding, Post
+from taskmq._stores.values.endings import DEATH_LEASE, ORDER_LEASE, PendingEnding, Post, order_entry_of
 from taskmq._utils.clock import SECOND
 from taskmq.outcome import Dead, Outcome, Suspend
 from taskmq.state import TaskState
-from tests.stores.scenarios.kit import Kit, us
+from tests.stores.scenarios.kit import Kit, needs, us
 
 MONTH = 30 * 86_400
 FAILURE = Dead("failed", "E: gone")
@@ -233,3 +233,75 @@ def death_outlives_a_retry_of_its_task(kit: Kit) -> None:
         assert kit.replay("failed") == [True]
     _store(kit).finish_endings(deaths[:1])
     assert (_store(kit).renew_deaths(deaths), kit.state("failed")) == ([False, True], TaskState.QUEUED)
+
+
+# ── orders that wait for children, and retention ──
+
+
+def _cancel_ordered_parent(kit: Kit) -> None:
+    """Cancel the task ``parent``, which has started in an order and has children. The task ``behind`` follows it."""
+    kit.enqueue("parent", "behind", partition="!order")
+    assert kit.claim() == ["parent"]
+    assert kit.store.save_checkpoints(kit.delivery("parent"), {HAS_CHILDREN: "{}"})
+    kit.defer("parent", 5)
+    assert kit.cancel("parent") == [TaskState.CANCELLED]
+
+
+@needs("complete")
+def order_of_a_cancelled_parent_waits_until_it_is_released(kit: Kit) -> None:
+    """``keep_orders`` renews the block beyond its first lease, and lifts it with a delay of 0 (§14)."""
+    assert kit.store.records_endings()
+    _cancel_ordered_parent(kit)
+    parent = kit.info("parent")
+    assert (kit.store.pending_orders(9), kit.claim()) == ([order_entry_of(parent)], [])
+    kit.store.keep_orders([parent], ORDER_LEASE)
+    if kit.store.is_shared:
+        assert kit.store.pending_orders(9) == []
+    kit.advance(ORDER_LEASE / SECOND + 1)
+    assert (kit.store.pending_orders(9), kit.claim()) == ([order_entry_of(parent)], [])
+    kit.store.keep_orders([parent], 0)
+    kit.store.finish_endings([order_entry_of(parent)])
+    assert (kit.store.pending_orders(9), kit.claim()) == ([], ["behind"])
+
+
+@needs("complete")
+def order_of_a_cancelled_parent_continues_if_nobody_checks_it(kit: Kit) -> None:
+    """The block ends with its lease, and a late renewal does not block the order again (§14)."""
+    _cancel_ordered_parent(kit)
+    kit.advance(ORDER_LEASE / SECOND)
+    assert kit.work_off() == ["behind"]
+    kit.enqueue("later", partition="!order")
+    kit.store.keep_orders([kit.info("parent")], ORDER_LEASE)
+    assert kit.claim() == ["later"]
+
+
+@needs("complete")
+def retired_record_is_offered_until_it_is_purged(kit: Kit) -> None:
+    """A parent's record outlives its retention, and its id is returned once after each check (base.py)."""
+    kit.enqueue("parent", "childless", retention=10)
+    kit.claim(2)
+    assert kit.store.save_checkpoints(kit.delivery("parent"), {HAS_CHILDREN: "{}"})
+    kit.ack("parent", "childless")
+    for _ in range(2):
+        assert kit.store.take_retired_ids(9) == []
+        kit.advance(3601)
+        kit.maintain()
+        assert kit.store.take_retired_ids(9) == [kit.id("parent")]
+        assert kit.states("parent", "childless") == [TaskState.SUCCEEDED, None]
+    assert kit.store.purge([kit.id("parent")]) == 1
+    kit.advance(3601)
+    kit.maintain()
+    assert kit.store.take_retired_ids(9) == []
+
+
+@needs("complete")
+def shortened_retention_applies_only_to_a_success(kit: Kit) -> None:
+    """``shorten_retention`` never prolongs a retention, and a failure is kept as long as before (base.py)."""
+    kit.enqueue("succeeded", "failed", retention=3600)
+    kit.enqueue("brief", retention=1)
+    kit.claim(3)
+    task_names = ("succeeded", "failed", "brief")
+    kit.store.shorten_retention([kit.id(name) for name in task_names], us(60))
+    kit.ack("succeeded", "brief")
+    kit.die("failed")
+    assert [kit.info(name).delete_at for name in task_names] == [kit.now + us(seconds) for seconds in (60, 3600, 1)]

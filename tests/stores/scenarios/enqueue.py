@@ -151,3 +151,11 @@ def enqueue_keeps_any_text(kit: Kit) -> None:
     kit.enqueue("A", args=args, headers={"h": args[0]}, tags=("ą,b", "😀"))
     info = kit.info("A")
     assert (info.args, info.headers, sorted(info.tags)) == (args, {"h": args[0]}, sorted(["ą,b", "😀"]))
+
+
+def message_sizes_include_the_whole_body(kit: Kit) -> None:
+    """Each message counts toward ``max_batch_bytes`` with at least the size of its body (base.py)."""
+    messages = [kit.message("small"), kit.message("large", args=["x" * 1000])]
+    small_size, large_size = kit.store.message_sizes(messages)
+    assert small_size >= len(messages[0].body)
+    assert large_size >= small_size + 1000

@@ -4,10 +4,11 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 from taskmq._model.queue import Limit
 from taskmq._stores.base import Extend, Find, Maintain, Renewal, Settle, Settlement, Wait, WorkerInfo
-from taskmq.errors import TransportError
+from taskmq.errors import ConfigError, TransportError
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
 from tests.stores.scenarios.kit import Kit, needs
@@ -281,3 +282,14 @@ def _row(worker_id: str) -> WorkerInfo:
     return WorkerInfo(
         id=worker_id, host="h", pid=1, queues=["q"], pool="solo", concurrency=1, version="1", started_at=0
     )
+
+
+def new_store_reports_no_problem(kit: Kit) -> None:
+    """A new store has no held delays, and no namespace, schedule or quota of a server (base.py)."""
+    errors = {finding.check for finding in kit.store.quick_checkup() if finding.level == "error"}
+    assert errors <= {"durability"}  # the servers of the tests do not wait for their disks
+    assert kit.store.check_delays() == []
+    assert kit.store.server_namespace_conflict() is None
+    assert kit.store.next_exclusive_tick("unknown") is None
+    with suppress(ConfigError):  # a SQL store reads the tables of a server, which this database lacks
+        assert kit.store.allowances() is None

@@ -128,3 +128,43 @@ def cancel_key_covers_the_other_queues_of_its_handler(kit: Kit) -> None:
     assert _store(kit).cancel_key("k", "q", ["handler"]) == _store(kit).cancel_key("unknown", "q", ["handler"]) == []
     assert _holders(kit) == ["A", "B", "C"]
     assert kit.work_off("q", "r", "s") == ["C"]
+
+
+def replace_ends_the_hold_of_a_failed_task(kit: Kit) -> None:
+    """The replacement of a failed task that holds its order runs, as does the order after ``end_holds`` (§7)."""
+    kit.configure(on_dead="hold")
+    _call(kit, "replaced", partition="!a")
+    kit.enqueue("failed", "behind", partition="!b")
+    assert kit.claim_one_by_one(2) == ["replaced", "failed"]
+    kit.die("replaced")
+    kit.die("failed")
+    _call(kit, "new", partition="!a")
+    assert kit.work_off() == ["new"]
+    kit.store.end_holds([kit.id(name) for name in ("failed", "behind", "new")])
+    assert kit.work_off() == ["behind"]
+    assert kit.states("replaced", "failed") == [TaskState.FAILED] * 2
+
+
+def key_holders_are_read_by_queue_and_key(kit: Kit) -> None:
+    """Each taken key has a holder, which says whether its task may be replaced and outlives its record (§7)."""
+    kit.enqueue("deleted", key="deleted", key_ttl=60, retention=0)
+    kit.work_off()
+    kit.maintain()
+    _call(kit, "replaceable")
+    kit.enqueue("ordinary", queue="r", key="k")
+    holders = kit.store.key_holders([("q", "deleted"), ("q", "free"), ("q", "k"), ("r", "k"), ("unknown", "k")])
+    assert {kit.name(holder.task_id): (holder.is_replaceable, holder.is_unfinished) for holder in holders} == {
+        "deleted": (False, False),
+        "replaceable": (True, True),
+        "ordinary": (False, True),
+    }
+
+
+def freed_key_can_be_taken_again(kit: Kit) -> None:
+    """``free_key`` releases the key of a finished task, and not that of the key's next holder (§7)."""
+    kit.enqueue("A", key="k")
+    kit.work_off()
+    kit.store.free_key(kit.id("A"))
+    assert kit.enqueue("B", key="k") == [Receipt(kit.id("B"), False)]
+    kit.store.free_key(kit.id("A"))
+    assert _holders(kit) == ["B"]

@@ -70,6 +70,7 @@ FAMILIES = (
         "checkpoints",
     ),
     *("control", "lifecycle", "schedules", "concurrency", "processes", "crowds", "endings"),
+    *("customer_settings", "handler_pauses", "backlogs", "transfer", "narrow_reads", "transactions"),
 )
 """The scenario families. Each is a module of this package."""
 

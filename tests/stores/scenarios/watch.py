@@ -1,5 +1,6 @@
 """Waiting for a task to finish (base.py, watch), and the store's clock and diagnostics (base.py, now, checkup)."""
 
+import asyncio
 import threading
 import time
 from collections.abc import Callable
@@ -227,3 +228,10 @@ def watch_is_ended_by_a_flush(kit: Kit) -> None:
     """``watch`` returns when a flush deletes the task (base.py, watch, flush)."""
     kit.enqueue("A")
     _assert_woken_by(kit, "A", kit.store.flush)
+
+
+def awatch_returns_by_its_timeout_and_changes_nothing(kit: Kit) -> None:
+    """``awatch`` returns although its task has not finished, so that the caller reads the task again (base.py)."""
+    kit.enqueue("A")
+    asyncio.run(asyncio.wait_for(kit.store.awatch(kit.id("A"), SHORT), TIMEOUT))
+    assert kit.work_off() == ["A"]

@@ -9,8 +9,10 @@ from typing import Any
 import msgspec
 
 from taskmq._model.durations import Moment
+from taskmq._model.envelope import Envelope, Returned, encode
 from taskmq._model.ids import new_workflow, step_id
 from taskmq._model.message import Message
+from taskmq._model.queue import Rate
 from taskmq._rules.workflow import Edge, Stage, When, arrange
 from taskmq._stores.base import Claim, Maintain, Settle, Settlement, Start, Store
 from taskmq.errors import IdempotencyConflict, QueueFull
@@ -18,7 +20,7 @@ from taskmq.outcome import Ack, Await, Dead
 from taskmq.state import UNKNOWN, TaskState
 from tests.stores.graphs import GraphModel, next_change, random_edges
 from tests.stores.scenarios.claimers import TIMEOUT, answer, children, claim_and_settle, each_once, run_claimers
-from tests.stores.scenarios.kit import LEASE, Kit, names, needs
+from tests.stores.scenarios.kit import LEASE, Kit, names, needs, us
 
 UNKNOWN_TIME = Moment(UNKNOWN, relative=False)
 Graph = Mapping[str, Sequence[tuple[When, str]]]
@@ -455,3 +457,90 @@ def stale_workflows_are_named_once(kit: Kit) -> None:
     assert _workflow_store(kit).stale_workflows(10) == []
     kit.cancel("root")
     assert _workflow_store(kit).stale_workflows(10) == [workflow.id]
+
+
+# ── the operations of recovery ──
+
+
+def stages_are_read_whole_or_in_a_range(kit: Kit) -> None:
+    """A range has the root's stage and the stages wholly inside it, and an unknown workflow has no steps (§13)."""
+    assert not kit.store.has_workflows()
+    workflow = _Workflow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")], "d": [("ok", "c")]}).start()
+    root_stage, _, stage_of_c, _ = workflow.stages
+    assert kit.store.has_workflows()
+    assert kit.store.stages_between(workflow.id, 2, 3) == [root_stage, stage_of_c]
+    assert kit.store.count_steps([new_workflow(), workflow.id]) == [0, 4]
+    kit.store.forget_workflow(workflow.id)
+    assert (kit.store.has_workflows(), kit.store.stages_between(workflow.id, 0, 4)) == (False, [])
+
+
+def steps_can_be_stored_before_they_are_released(kit: Kit) -> None:
+    """Stored stages are not added again, and ``release_first_steps`` starts only steps without dependencies (§13)."""
+    kit.enqueue("t", delay=3600)
+    workflow = _Workflow(kit, {"a": [], "b": [], "c": [("ok", "a")]}, gated="t")
+    kit.store.add_stages(workflow.id, workflow.stages)
+    kit.enqueue_all(workflow.messages)
+    assert (kit.store.stages(workflow.id), kit.claim(5)) == (workflow.stages, [])
+    kit.store.release_first_steps(workflow.id)
+    assert kit.claim(5) == ["a", "b"]
+    kit.ack("a")
+    current_stages = kit.store.stages(workflow.id)
+    kit.store.add_stages(workflow.id, workflow.stages)
+    assert kit.store.stages(workflow.id) == current_stages != workflow.stages
+    assert kit.claim(5) == ["c"]
+
+
+def unblocked_stage_runs_before_the_root(kit: Kit) -> None:
+    """A stage behind a blocked step runs once it is unblocked, and the root waits for its steps (§13)."""
+    workflow = _Workflow(kit, {"a": [], "b": [("ok", "a")], "c": [("ended", "b")]}).start()
+    kit.claim()
+    kit.die("a")
+    assert kit.claim(5) == ["root"]
+    for _ in range(2):
+        kit.store.unblock_stages(workflow.id, [3])
+    workflow.wait_for("root")
+    assert kit.work_off() == ["c", "root"]
+
+
+def woken_root_runs_while_its_steps_are_live(kit: Kit) -> None:
+    """``wake_root`` makes the root due without releasing a step or changing a count (§13)."""
+    workflow = _Workflow(kit, _chain("a", "b")).start()
+    assert kit.claim(5) == ["a"]
+    kit.store.wake_root(workflow.id)
+    assert (kit.claim(5), kit.store.stages(workflow.id)) == (["root"], workflow.stages)
+
+
+def workflow_can_be_checked_earlier_but_not_later(kit: Kit) -> None:
+    """The earliest time that ``check_workflow_in`` was given applies (§13)."""
+    workflow = _Workflow(kit, _chain("a", "b")).start()
+    for seconds in (5, 30):
+        kit.store.check_workflow_in(workflow.id, us(seconds))
+    kit.advance(4)
+    assert kit.store.stale_workflows(9) == []
+    kit.advance(1)
+    assert kit.store.stale_workflows(9) == [workflow.id]
+
+
+def conclusion_is_claimed_without_a_token(kit: Kit) -> None:
+    """Only a task that concludes its steps, and that nothing but a rate stops, is claimed out of turn (§13)."""
+    body = encode(Envelope(returned=Returned(new_workflow())))
+    kit.configure(rate=Rate.parse("1/h"))
+    kit.enqueue("first", "plain")
+    assert kit.work_off() == ["first"]
+    options_by_name: dict[str, dict[str, Any]] = {
+        "alone": {},
+        "customer's": {"partition": "shop"},
+        "ordered": {"partition": "!order"},
+        "paused": {"partition": "paused"},
+        "without rate": {"queue": "r"},
+    }
+    for name, options in options_by_name.items():
+        kit.enqueue_all([msgspec.structs.replace(kit.message(name, **options), body=body)])
+    kit.store.pause_partition("q", "paused", True)
+    kit.maintain()
+    for name in (*options_by_name, "plain"):
+        if delivery := kit.store.claim_conclusion(kit.info(name).queue, kit.id(name), "worker", us(LEASE)):
+            assert kit.settle(delivery, Ack())
+    assert kit.states("alone", "customer's", "ordered") == [TaskState.SUCCEEDED] * 3
+    assert kit.states("paused", "without rate", "plain") == [TaskState.QUEUED] * 3
+    assert (kit.stats().running, kit.claim()) == (0, [])
