@@ -1,4 +1,4 @@
-# The programs that `make test` needs, for a machine without root or Debian:
+# The programs that the tests need, for a machine without root or Debian:
 #     micromamba create -f environment.yml && micromamba run -n taskmq make test
 name: taskmq
 channels:

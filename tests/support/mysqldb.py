@@ -1,4 +1,4 @@
-"""The check for mysqlclient, which ``make test`` compiles."""
+"""The check for mysqlclient, which ``make test-all`` compiles."""
 
 from importlib.util import find_spec
 

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Installs the Debian packages that the tests need and this machine lacks; `make test` calls it. None of their services is
-# started, now or at the next boot: the tests run servers of their own. Where it may not install, it says what to type.
+# Installs the Debian packages that the tests need and this machine lacks: those in the arguments, or else all of them.
+# None of their services is started, now or at the next boot, because the tests run their own servers. Without root or
+# Debian, this script prints the command to run instead.
 set -euo pipefail
 
 PATH=$PATH:/usr/sbin
-missing=()
+requested=" $* " missing=()
 needs() {  # PACKAGE COMMAND...: it is missing unless the command succeeds
+  [[ $requested == "  " || $requested == *" $1 "* ]] || return 0
   "${@:2}" >/dev/null 2>&1 || missing+=("$1")
 }
 needs redis-server command -v redis-server

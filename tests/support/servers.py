@@ -124,11 +124,5 @@ def openssl(folder: Path | str, *arguments: str) -> None:
 
 
 def skip_or_fail(program: str, advice: str) -> NoReturn:
-    """There is no such server: skip the test, or fail where CI=true."""
-    text = f"there is no {program}: {advice}; without root, see environment.yml"
-    if os.environ.get("CI", "").lower() in ("1", "true"):
-        pytest.fail(text)
-    pytest.skip(text)
-
-
-missing = skip_or_fail  # the name in earlier releases
+    """Skip a test whose program is missing. With ``CI=true``, ``tests/conftest.py`` turns that into a failure."""
+    pytest.skip(f"there is no {program}: {advice}; without root, see environment.yml")

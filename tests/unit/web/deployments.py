@@ -12,7 +12,7 @@ from taskmq import App
 from taskmq._protocol.credentials import Credentials
 from taskmq.web.signin import add_user
 from tests.support.guarded import GuardedProcess
-from tests.support.servers import free_port, missing, openssl
+from tests.support.servers import free_port, openssl, skip_or_fail
 from tests.support.waiting import until
 from tests.unit.server.kit import running
 from tests.unit.web.stores import URLS
@@ -79,7 +79,9 @@ def _serving(folder: Path, *arguments: str) -> Iterator[str]:
 def _tls_proxy(folder: Path, address: str) -> Iterator[str]:
     """Serve an address under ``/tasks`` with nginx, which ends TLS and strips the prefix."""
     program = (
-        shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin") or missing("nginx", "apt-get install nginx")
+        shutil.which("nginx")
+        or shutil.which("nginx", path="/usr/sbin")
+        or skip_or_fail("nginx", "apt-get install nginx")
     )
     openssl(
         folder,
