@@ -11,15 +11,13 @@ from taskmq._stores.redis.store import RedisStore
 from taskmq._stores.sql.operations import many_queues
 from taskmq._stores.sql.statements.queue_ranking import QueueRanker
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 from tests.stores.make_vectors import make_program
 from tests.stores.vector_program import Program
 
 PROGRAMS = json.loads((Path(__file__).parent / "vectors.json").read_text())
 IN_PROCESS = ("memory", "sqlite")
 """One call a step; the others are told steps together, for an exchange with a server takes its time."""
-IMPLEMENTATIONS = ("memory", "redis")
-"""The rule has one implementation in Python and one in Lua."""
 CASES = [
     pytest.param(name, program, id=f"{name}-{program['name']}") for name in IMPLEMENTATIONS for program in PROGRAMS
 ]

@@ -40,7 +40,7 @@ def make_long(db, connection):
 
 
 def test_concurrent_transactions_each_keep_one_count_row(db):
-    transactions, calls = (4, 40)
+    transactions, calls = 4, 40
     all_open = threading.Barrier(transactions, timeout=120)
 
     def run_import(_):

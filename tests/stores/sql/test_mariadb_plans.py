@@ -32,7 +32,7 @@ from tests.stores.sql.helpers import churn, claim, enqueue_all, message
 from tests.stores.sql.reads import new_place, rows_read
 from tests.support.mariadb_server import MariadbServer, mariadb_server
 
-READY, LATER, PARTITIONS = (30_000, 20_000, 10_000)
+READY, LATER, PARTITIONS = 30_000, 20_000, 10_000
 FAR = 1 << 60
 
 FILL = (

@@ -83,9 +83,8 @@ def cells() -> Iterator:
     for store, rejected in rejections.STORES.items():
         ignored = [feature for name, feature in rejections.IGNORED if name == store]
         supported = [feature for feature in FEATURES if feature not in (*rejected, *ignored)]
-        if store in ("memory", "sqlite", "redis", "postgresql"):
-            supported = []
-        for feature in (*supported, *rejected):
+        is_covered = store in ("memory", "sqlite", "redis", "postgresql")
+        for feature in rejected if is_covered else (*supported, *rejected):
             yield case(store, [feature])
 
 

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.simulated
 def _cases(memory_seeds: Iterable[int], sqlite_seeds: Iterable[int]) -> list[object]:
     return [
         *(("memory", seed) for seed in memory_seeds),
-        *(pytest.param("sqlite", seed) for seed in sqlite_seeds),
+        *(("sqlite", seed) for seed in sqlite_seeds),
     ]
 
 

@@ -14,7 +14,7 @@ from taskmq._stores.facts import BROKER_WITH_STATE
 from taskmq._utils.clock import SystemClock
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES, rabbitmq
+from tests.stores.factories import IMPLEMENTATIONS, STORES, rabbitmq
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 
@@ -60,7 +60,7 @@ def test_apply_and_eager_run_every_call_immediately() -> None:
         assert [task.enqueue(1).info().result, task.enqueue(2).info().result, task.apply(3)] == [1, 2, 3]
 
 
-@pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis"])
+@pytest.mark.parametrize("name", IMPLEMENTATIONS)
 def test_concurrent_calls_never_lose_the_last_one_or_overlap(name: str, app: App, tmp_path: Path) -> None:
     clock = FakeClock(SystemClock().now())
     app._store = STORES[name](clock, tmp_path)
@@ -86,7 +86,7 @@ def test_concurrent_calls_never_lose_the_last_one_or_overlap(name: str, app: App
     assert worker.stats.failed == 0
 
 
-@pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis"])
+@pytest.mark.parametrize("name", IMPLEMENTATIONS)
 def test_message_to_a_waiting_task_survives_its_replacement(name: str, app: App, tmp_path: Path) -> None:
     app._store = store = STORES[name](FakeClock(), tmp_path)
     task = app.ref("h", debounce=SOON)

@@ -7,13 +7,13 @@ from msgspec.structs import replace
 
 from taskmq import App, IdempotencyConflict, Retry
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 from tests.unit.server.suite import SteeredStore, stop_server
 
 POLICIES = [{}, {"retry": Retry(base="9s")}, {"retry": Retry(max_attempts=7, backoff="fixed", jitter=False)}]
 
 
-@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster", "server"])
+@pytest.fixture(params=[*IMPLEMENTATIONS, "server"])
 def app(request, tmp_path_factory):
     with closing(App("memory://")) as app:
         app._store = (STORES | {"server": SteeredStore})[request.param](FakeClock(), tmp_path_factory.mktemp("keys"))

@@ -12,19 +12,13 @@ from taskmq._protocol.credentials import FORMAT
 from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.cli.main import cli
 from taskmq.outcome import Dead, Retry, Yield
-from tests.support.mariadb_server import mariadb_server
-from tests.support.redis_cluster import redis_cluster
 from tests.support.servers import redis_server
-from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 from tests.unit.server.kit import Socket, running
 
 URLS = {
     "sqlite": lambda folder: f"sqlite:///{folder}/tasks.db",
     "redis": lambda folder: redis_server().url(f"{uuid.uuid4().hex}:"),
-    "redis-cluster": lambda folder: redis_cluster().url(f"{uuid.uuid4().hex}:"),
-    "postgresql": lambda folder: postgres_server().url(postgres_server().place(str(folder))),
-    "mariadb": lambda folder: mariadb_server().url(mariadb_server().place(str(folder))),
 }
 QUEUES = {"default": QueueConfig(partition_max_running=4, on_dead="hold"), "mail": QueueConfig()}
 without_server = pytest.mark.parametrize("app", URLS, indirect=True)

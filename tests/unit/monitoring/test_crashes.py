@@ -9,10 +9,8 @@ from taskmq._stores.base import Claim, Extend, Maintain, Renewal
 from taskmq._stores.crashes import Crash
 from taskmq.metrics import of_worker
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 from tests.support.waiting import until
-
-OTHER_STORES = ("sqlite", "postgresql", "mariadb", "redis", "redis-cluster")
 
 
 def crash(app, clock):
@@ -26,7 +24,7 @@ def crash(app, clock):
 
 
 @pytest.mark.parametrize("queues", [[], ["default"], ["default", "mail"]], ids=["maintenance", "claim", "two-queues"])
-@pytest.mark.parametrize("store", ["memory", *OTHER_STORES])
+@pytest.mark.parametrize("store", IMPLEMENTATIONS)
 def test_store_reports_a_final_crash_once(store, queues, tmp_path, caplog):
     clock, crashes = FakeClock(), []
     with closing(App("memory://")) as app:

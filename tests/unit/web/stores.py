@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.stores.factories import IMPLEMENTATIONS
 from tests.support.mariadb_server import mariadb_server
 from tests.support.redis_cluster import redis_cluster
 from tests.support.servers import redis_server
@@ -19,4 +20,4 @@ URLS: dict[str, Callable[[Path], str]] = {
     "postgresql": lambda folder: postgres_server().url(postgres_server().place(str(folder))),
     "mariadb": lambda folder: mariadb_server().url(mariadb_server().place(str(folder))),
 }
-on_each_store = pytest.mark.parametrize("app", list(URLS), indirect=True)
+on_each_store = pytest.mark.parametrize("app", IMPLEMENTATIONS, indirect=True)

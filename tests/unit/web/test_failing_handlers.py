@@ -12,14 +12,13 @@ from taskmq.cli.formatters import echo_tasks
 from taskmq.outcome import Ack, Dead, Defer
 from taskmq.outcome import Retry as RetryOutcome
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 from tests.unit.web.shop import EVIL, end, forms, links, opened, text
 
 HOUR = 3_600_000_000
-OTHER_STORES = ("sqlite", "postgresql", "mariadb", "redis", "redis-cluster")
 
 
-@pytest.fixture(params=["memory", *OTHER_STORES])
+@pytest.fixture(params=IMPLEMENTATIONS)
 def app(request, tmp_path):
     with closing(App("memory://")) as app:
         app._store = STORES[request.param](FakeClock(), tmp_path)

@@ -18,13 +18,13 @@ from taskmq._stores.base import Enqueue
 from taskmq.outcome import Ack, Dead
 from taskmq.testing.clock import FakeClock
 from taskmq.web.pages import tasks as tasks_page
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 from tests.unit.web.shop import end, forms, links, opened, text
 
 OVERRIDE = "\N{RIGHT-TO-LEFT OVERRIDE}"
 
 
-@pytest.fixture(params=["memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb"])
+@pytest.fixture(params=IMPLEMENTATIONS)
 def app(request, tmp_path):
     folder = tmp_path / f"s{uuid.uuid4().hex}"
     folder.mkdir()

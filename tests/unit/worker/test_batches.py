@@ -31,7 +31,7 @@ from taskmq._stores.facts import BROKER_WITH_STATE
 from taskmq._utils.clock import SystemClock
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES, rabbitmq_with_state
+from tests.stores.factories import IMPLEMENTATIONS, STORES, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 from tests.unit.server.suite import SteeredStore, stop_server
@@ -102,7 +102,7 @@ def test_each_item_gets_its_own_result_in_every_pool(app: App, pool: str, is_asy
     assert (worker.stats.started, worker.stats.succeeded) == (25, 25)
 
 
-@pytest.mark.parametrize("name", ["sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
+@pytest.mark.parametrize("name", IMPLEMENTATIONS)
 def test_batches_are_full_and_ordered_on_every_store(name: str, app: App, tmp_path: Path) -> None:
     app._store = STORES[name](FakeClock(SystemClock().now()), tmp_path)
     task = recording(app, size=20, wait=NEVER_FULL)

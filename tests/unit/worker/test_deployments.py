@@ -11,12 +11,10 @@ import pytest
 from taskmq import App, Handle, TaskState
 from taskmq._stores.base import Claim, Claimed, Store
 from taskmq._worker.core import unhandled
-from tests.stores.factories import STORES
+from tests.stores.factories import STORES, WITH_CLUSTER
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated
-
-KINDS = ("memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")
 
 
 @pytest.fixture
@@ -34,7 +32,7 @@ def ended(handles: list[Handle[Any]]) -> list[Any]:
     return [handle.result(timeout=30) for handle in handles]
 
 
-@pytest.mark.parametrize("two", KINDS, indirect=True)
+@pytest.mark.parametrize("two", WITH_CLUSTER, indirect=True)
 def test_worker_runs_only_known_handlers(two: tuple[App, App]) -> None:
     old, new = two
     order: list[int] = []

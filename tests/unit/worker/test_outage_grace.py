@@ -9,7 +9,7 @@ from taskmq._stores.base import Claim, Extend, Maintain, Renewal
 from taskmq._worker.services import outage_grace
 from taskmq._worker.services.outage_grace import CLOCK_MARGIN, OutageGrace
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 
 SECOND = 1_000_000
 START = 1_800_000_000 * SECOND
@@ -74,7 +74,7 @@ def test_new_process_reaps_nothing_at_first(process):
     assert process.limit_at(2) < 0 < process.limit_at(4)
 
 
-@pytest.mark.parametrize("name", STORES)
+@pytest.mark.parametrize("name", IMPLEMENTATIONS)
 def test_store_reaps_only_leases_that_expired_by_the_limit(name, tmp_path):
     clock = FakeClock()
     with closing(STORES[name](clock, tmp_path)) as store, App("memory://") as app:

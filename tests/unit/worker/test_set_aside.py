@@ -9,7 +9,7 @@ from taskmq import App, TaskState
 from taskmq._stores.base import Claim
 from taskmq._worker.core.unhandled import UnhandledTasks
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 
 pytestmark = pytest.mark.simulated
 
@@ -73,7 +73,7 @@ def test_outdated_arguments_stop_only_their_order_and_fail_after_the_wait(old_ap
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("kind", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
+@pytest.mark.parametrize("kind", IMPLEMENTATIONS)
 def test_returning_the_tasks_at_a_stop_claims_none(kind, tmp_path):
     with App("memory://") as app:
         app._store = store = STORES[kind](FakeClock(), tmp_path)

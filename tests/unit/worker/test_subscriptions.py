@@ -10,11 +10,9 @@ import pytest
 from taskmq import App, QueueConfig, TaskState, current
 from taskmq._model.validation import check_queues, covers
 from taskmq._worker.claiming import subscription
-from tests.stores.factories import STORES
+from tests.stores.factories import STORES, WITH_CLUSTER
 
 pytestmark = pytest.mark.simulated
-
-KINDS = ("memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")
 
 
 @pytest.fixture
@@ -25,7 +23,7 @@ def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
         yield app
 
 
-@pytest.mark.parametrize("app", KINDS, indirect=True)
+@pytest.mark.parametrize("app", WITH_CLUSTER, indirect=True)
 def test_pattern_subscription_follows_queue_changes(app: App) -> None:
     """On every store: queues that are older and younger than the worker are served, others are not, drain() waits for
     what a handler has enqueued into a new one, and a queue that is deleted stays away.

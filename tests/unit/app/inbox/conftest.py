@@ -14,10 +14,8 @@ from tests.support.inbox import ENGINES, Sender
 from tests.support.redis_cluster import redis_cluster
 from tests.support.servers import redis_server
 
-_SERVERS = (*ENGINES[1:], "postgresql+redis", "mariadb+cluster", "sqlite+redis")
 
-
-@pytest.fixture(params=["sqlite", *_SERVERS])
+@pytest.fixture(params=[*ENGINES, "postgresql+redis", "mariadb+cluster", "sqlite+redis"])
 def layout(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

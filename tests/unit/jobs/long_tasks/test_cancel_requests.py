@@ -4,11 +4,11 @@ import pytest
 
 from taskmq import App, TaskState
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 from tests.unit.jobs.long_tasks.long_task_kit import cancel_during_a_step
 
 
-@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize("store", IMPLEMENTATIONS)
 def test_no_step_follows_one_during_which_the_task_was_cancelled(store, tmp_path):
     with App("memory://", lease="10m") as app:
         app._store = STORES[store](FakeClock(), tmp_path)

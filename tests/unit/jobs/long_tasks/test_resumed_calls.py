@@ -11,7 +11,7 @@ from taskmq import App, Retry, SoftTimeout, TaskFailed, current
 from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.outcome import Suspend
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated
@@ -95,7 +95,7 @@ def test_message_that_a_deployment_has_added_ends_a_wait(app):
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("store", ["sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
+@pytest.mark.parametrize("store", IMPLEMENTATIONS)
 def test_any_message_or_post_wakes_only_the_wait_for_the_first(store, tmp_path):
     with closing(App("memory://")) as app:
         app._store = STORES[store](FakeClock(), tmp_path)

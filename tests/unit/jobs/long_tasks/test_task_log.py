@@ -15,7 +15,7 @@ from taskmq._utils.clock import SystemClock
 from taskmq.cli.main import cli
 from taskmq.logs import mark_records
 from taskmq.testing import Sandbox
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 
 log = logging.getLogger("shop.mail")
 
@@ -43,7 +43,7 @@ def app(tmp_path: Path) -> Iterator[App]:
         yield app
 
 
-@pytest.mark.parametrize("store", ["memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb"])
+@pytest.mark.parametrize("store", IMPLEMENTATIONS)
 def test_each_attempt_has_its_own_lines(store: str, tmp_path: Path) -> None:
     folder = tmp_path / f"s{uuid.uuid4().hex}"
     folder.mkdir()

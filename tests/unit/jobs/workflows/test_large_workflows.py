@@ -9,12 +9,12 @@ from taskmq import TaskState, optional
 from taskmq._jobs.workflows import plan as plan_module
 from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.outcome import Ack, Dead
-from tests.stores.factories import STORES
+from tests.stores.factories import STORES, WITH_CLUSTER
 from tests.stores.scenarios.kit import Kit
 from tests.stores.scenarios.steps import _Shop
 
 
-@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
+@pytest.fixture(params=WITH_CLUSTER)
 def shop(request, tmp_path):
     with Kit(STORES[request.param], tmp_path) as kit:
         yield _Shop(kit)

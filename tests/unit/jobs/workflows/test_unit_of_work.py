@@ -9,7 +9,7 @@ from taskmq._jobs.endings.workflow_recovery import recover_workflows
 from taskmq._model.message import Message
 from taskmq.state import Progress
 from taskmq.testing import Sandbox
-from tests.stores.factories import STORES
+from tests.stores.factories import STORES, WITH_CLUSTER
 from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
@@ -36,7 +36,7 @@ class Documents:
         self.page, self.add, self.document = page, add, document
 
 
-@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
+@pytest.fixture(params=WITH_CLUSTER)
 def stored(request, tmp_path):
     folder = tmp_path / f"q{abs(hash(tmp_path)):x}"
     folder.mkdir()

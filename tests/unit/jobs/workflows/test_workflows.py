@@ -14,7 +14,7 @@ from taskmq._jobs.endings.workflow_recovery import recover_workflows
 from taskmq._stores.registry import open_store
 from taskmq._stores.sql.operations.workflows import schedule_review
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
-from tests.stores.factories import STORES
+from tests.stores.factories import STORES, WITH_CLUSTER
 from tests.support.signals import TIMEOUT
 
 
@@ -74,9 +74,7 @@ def shop(tmp_path: Path) -> Iterator[Shop]:
     new_shop.app.close()
 
 
-@pytest.mark.parametrize(
-    "store", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"]
-)
+@pytest.mark.parametrize("store", WITH_CLUSTER)
 def test_the_workflows_of_the_manual_give_their_results(store: str, tmp_path: Path) -> None:
     """Chain, group, diamond, returned steps, and steps after a failure or an end have the right results and states."""
     folder = tmp_path / f"q{abs(hash(tmp_path)):x}"

@@ -5,11 +5,11 @@ import pytest
 from taskmq import App
 from taskmq._worker.execution.loop import LoopThread
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 from tests.unit.operate.actions.shop import Shop
 
 
-@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
+@pytest.fixture(params=IMPLEMENTATIONS)
 def shop(request, tmp_path_factory):
     clock, loop = FakeClock(), LoopThread()
     with closing(App("memory://", lease="1h")) as app:

@@ -6,7 +6,7 @@ import pytest
 
 from taskmq import App, Dead, Partition, QueueConfig, TaskState
 from taskmq._jobs.endings.workflow_recovery import recover_workflows
-from tests.stores.factories import URLS
+from tests.stores.factories import URLS, WITH_CLUSTER
 from tests.support.waiting import until
 
 FORMS = {
@@ -18,7 +18,7 @@ FORMS = {
 }
 
 
-@pytest.fixture(params=URLS)
+@pytest.fixture(params=WITH_CLUSTER)
 def app(request, tmp_path):
     with App(URLS[request.param](tmp_path)) as app:
         yield app

@@ -18,7 +18,7 @@ from taskmq import (
     current,
 )
 from taskmq.testing import Sandbox
-from tests.stores.factories import URLS
+from tests.stores.factories import URLS, WITH_CLUSTER
 from tests.support.waiting import until
 
 FUTURE = datetime.now(UTC) + timedelta(days=1)
@@ -70,7 +70,7 @@ class Clinics:
         return len(list(self.app.tasks(queue="mail")))
 
 
-@pytest.fixture(params=URLS)
+@pytest.fixture(params=WITH_CLUSTER)
 def clinics(request, tmp_path):
     with App(URLS[request.param](tmp_path)) as app:
         yield Clinics(app)

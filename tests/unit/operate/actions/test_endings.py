@@ -16,14 +16,13 @@ from taskmq._stores.common import aborted
 from taskmq._worker.services import ending_hooks, endings, hook_threads, maintenance
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import STORES, WITH_CLUSTER
 from tests.support.faulty import Faulty
 from tests.support.waiting import until
 from tests.unit.server.suite import SteeredStore, stop_server
 
-DIRECT = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"]
 ONCE = Retry(max_attempts=1)
-on_direct_stores = pytest.mark.parametrize("app", DIRECT, indirect=True)
+on_direct_stores = pytest.mark.parametrize("app", WITH_CLUSTER, indirect=True)
 on_memory = pytest.mark.parametrize("app", ["memory"], indirect=True)
 
 
@@ -52,7 +51,7 @@ def clock():
     return FakeClock()
 
 
-@pytest.fixture(params=[*DIRECT, "server"])
+@pytest.fixture(params=[*WITH_CLUSTER, "server"])
 def app(request, clock, tmp_path_factory, monkeypatch):
     monkeypatch.setattr(endings, "POLL_INTERVAL", 0.05)
     monkeypatch.setattr(ending_hooks, "POLL_INTERVAL", 0.05)

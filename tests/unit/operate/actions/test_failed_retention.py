@@ -9,7 +9,7 @@ from taskmq._jobs.schedules.scheduler import read_all
 from taskmq._stores.base import Maintain
 from taskmq.cli.main import cli
 from taskmq.testing import Sandbox
-from tests.stores.factories import URLS
+from tests.stores.factories import IMPLEMENTATIONS, URLS
 from tests.support.waiting import until
 
 HOUR = 3_600_000_000
@@ -17,7 +17,7 @@ OPTIONS = {"retention": 0, "failed_retention": "5h"}
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 
 
-@pytest.fixture(params=URLS)
+@pytest.fixture(params=IMPLEMENTATIONS)
 def url(request, tmp_path):
     return URLS[request.param](tmp_path)
 

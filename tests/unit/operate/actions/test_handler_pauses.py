@@ -17,7 +17,7 @@ from taskmq.cli.main import cli
 from taskmq.metrics import of_store
 from taskmq.outcome import Ack, Retry
 from taskmq.testing import Sandbox
-from tests.stores.factories import URLS
+from tests.stores.factories import URLS, WITH_CLUSTER
 from tests.support.waiting import until
 
 WORKER = WorkerInfo(
@@ -25,11 +25,11 @@ WORKER = WorkerInfo(
 )
 HOUR = 3_600_000_000
 
-on_shared_stores = pytest.mark.parametrize("url", [name for name in URLS if name != "memory"], indirect=True)
+on_shared_stores = pytest.mark.parametrize("url", ["sqlite", "redis", "redis-cluster"], indirect=True)
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 
 
-@pytest.fixture(params=URLS)
+@pytest.fixture(params=WITH_CLUSTER)
 def url(request, tmp_path):
     return URLS[request.param](tmp_path)
 

@@ -13,11 +13,14 @@ from taskmq import (
 from taskmq._operate.why.explain import why
 from taskmq._stores.common import queue_config
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import IMPLEMENTATIONS, STORES
 from tests.stores.sql.fleet_kit import add_live_worker
 from tests.unit.operate.actions.parcel_shop import Shop
 
-pytestmark = pytest.mark.parametrize("store_name", ["sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
+
+@pytest.fixture(params=IMPLEMENTATIONS)
+def store_name(request):
+    return request.param
 
 
 @pytest.fixture
@@ -83,6 +86,7 @@ def test_replacement_is_rejected_if_the_held_tasks_would_run_before_it(store, cu
     assert shop.run() == ["ship", "pack", "ship again"][remedy == "cancel" :]
 
 
+@pytest.mark.parametrize("store_name", [*IMPLEMENTATIONS, "postgresql", "mariadb"])
 @pytest.mark.parametrize("delay", [None, 1])
 def test_replacement_is_rejected_before_any_claim_has_seen_the_held_task(store, store_name, delay):
     shop = Shop(store)

@@ -32,7 +32,7 @@ from taskmq._stores.common.replacing import REPLACED, REPLACED_VALUE
 from taskmq._stores.sql.operations import cancel_intents
 from taskmq.cli.main import cli
 from taskmq.testing import Sandbox
-from tests.stores.factories import URLS
+from tests.stores.factories import URLS, WITH_CLUSTER
 from tests.support.waiting import until
 
 PAST, FUTURE = datetime.now(UTC) - timedelta(seconds=5), datetime.now(UTC) + timedelta(days=1)
@@ -61,7 +61,7 @@ class Clinic:
         return task
 
 
-@pytest.fixture(params=URLS)
+@pytest.fixture(params=WITH_CLUSTER)
 def url(request, tmp_path):
     return URLS[request.param](tmp_path)
 

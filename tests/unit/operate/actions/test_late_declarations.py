@@ -3,10 +3,10 @@
 import pytest
 
 from taskmq import App, Partition
-from tests.stores.factories import URLS
+from tests.stores.factories import IMPLEMENTATIONS, URLS
 
 
-@pytest.mark.parametrize("store", URLS)
+@pytest.mark.parametrize("store", IMPLEMENTATIONS)
 @pytest.mark.parametrize("kind", ["delayed task", "step"])
 def test_late_task_keeps_the_newer_weight(store, kind, tmp_path):
     with App(URLS[store](tmp_path)) as app:

@@ -20,12 +20,12 @@ from taskmq._stores.values.customer_settings import NO_RECORD, SLICE
 from taskmq.cli.main import cli
 from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
-from tests.stores.factories import URLS
+from tests.stores.factories import URLS, WITH_CLUSTER
 
-on_shared_stores = pytest.mark.parametrize("url", [name for name in URLS if name != "memory"], indirect=True)
+on_shared_stores = pytest.mark.parametrize("url", ["sqlite", "redis", "redis-cluster"], indirect=True)
 
 
-@pytest.fixture(params=URLS)
+@pytest.fixture(params=WITH_CLUSTER)
 def url(request, tmp_path):
     return URLS[request.param](tmp_path)
 

@@ -18,11 +18,11 @@ from taskmq._stores.sql.operations import plans
 from taskmq.control import PartitionControl
 from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
-from tests.stores.factories import STORES
+from tests.stores.factories import STORES, WITH_CLUSTER
 from tests.stores.scenarios.kit import Kit, names
 
 
-@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
+@pytest.fixture(params=WITH_CLUSTER)
 def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Kit]:
     with Kit(STORES[request.param], tmp_path) as kit:
         yield kit

@@ -13,7 +13,7 @@ from taskmq.testing import Sandbox
 from taskmq.web.actions import SELECTION_OPERATIONS
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.selection import LATEST, Selection, select_by_id
-from tests.stores.factories import STORES, rabbitmq, rabbitmq_with_state
+from tests.stores.factories import STORES, WITH_CLUSTER, rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 
@@ -57,7 +57,7 @@ def run_tasks(store, ending, count=TASKS):
 @pytest.mark.parametrize(
     "factory",
     [
-        *(pytest.param(factory, id=name) for name, factory in STORES.items()),
+        *(pytest.param(STORES[name], id=name) for name in WITH_CLUSTER),
         *(pytest.param(factory, marks=GROUP) for factory in (rabbitmq, rabbitmq_with_state)),
     ],
 )

@@ -14,7 +14,7 @@ from taskmq._stores.base import Settle, Settlement
 from taskmq._stores.sql.sqlite.memory import MemoryStore
 from taskmq.outcome import Suspend
 from taskmq.testing.clock import FakeClock
-from tests.stores.factories import STORES
+from tests.stores.factories import STORES, WITH_CLUSTER
 from tests.stores.sql.helpers import claim, enqueue_all, message
 
 STEP, MESSAGE, DATA = "step:charge", "message:approval", '{"value":1}'
@@ -28,7 +28,7 @@ def suspended_task(store: Any) -> str:
     return delivery.id
 
 
-@pytest.mark.parametrize("name", ["memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb"])
+@pytest.mark.parametrize("name", WITH_CLUSTER)
 def test_suspended_task_moves_there_and_back_and_wakes_on_its_message(name: str, tmp_path: Path) -> None:
     clock = FakeClock()
     with ExitStack() as stack:
@@ -55,7 +55,7 @@ def test_message_that_arrives_during_the_move_is_forwarded() -> None:
     assert [delivery.id for delivery in claim(target)] == [task_id]
 
 
-@pytest.mark.parametrize("name", ["memory", "sqlite", "redis", "postgresql"])
+@pytest.mark.parametrize("name", WITH_CLUSTER)
 def test_suspended_task_moves_with_its_ordered_partition(name: str, tmp_path: Path) -> None:
     clock = FakeClock()
     with closing(STORES[name](clock, tmp_path)) as source, closing(MemoryStore(clock)) as target:

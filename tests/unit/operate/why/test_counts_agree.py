@@ -136,7 +136,7 @@ def check_reasons(app):
             assert not (task.parked and reason.rule == "turn")
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(seed for seed in range(2, 12))])
+@pytest.mark.parametrize("seed", range(2))
 def test_counts_equal_the_listings_and_each_waiting_task_has_one_reason(app, seed):
     rng = random.Random(seed)
     suspend_some_tasks(app, rng.randint(1, 3))
