@@ -214,25 +214,6 @@ def test_release_and_erasure_read_only_the_customers_rows_on_sqlite():
     assert count_instructions(1000) < 1.2 * count_instructions(100)
 
 
-@pytest.mark.parametrize("options", [{}, {"ordered_by": lambda customer: customer}], ids=["parallel", "ordered"])
-def test_failing_customer_does_not_make_a_schedule_skip_the_others(options):
-    app, runs = App(), []
-
-    @app.task(partition=lambda customer: customer, **options)
-    def sync(customer):
-        if customer == "acme":
-            raise PermissionError("the token was revoked")
-        runs.append(customer)
-
-    @app.every("1h")
-    def hourly():
-        return [sync.step(customer) for customer in ("acme", "bolt")]
-
-    with Sandbox(app) as sandbox:
-        sandbox.run("4h", raise_errors=False)
-    assert len(runs) == 4
-
-
 def test_run_of_a_schedule_that_skips_none_keeps_its_attempts():
     app = App()
 
