@@ -2,9 +2,11 @@
 
 Before an ordered or debounced call is stored, one statement lists the rows of its customer and those without one. The
 caller converts the rows of the call's order. It waits for a row that a worker is converting or whose handler it lacks,
-and raises if that row is still pending after ``MAX_WAIT``.
+and raises if that row is still pending after ``MAX_WAIT``. A call whose transaction has committed cannot be
+repeated, so it then passes a row whose handler it lacks, and logs an error.
 """
 
+import logging
 import os
 import time
 from collections.abc import Collection, Iterable, Iterator
@@ -26,10 +28,13 @@ from taskmq._utils.clock import monotonic
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import ConfigError, TaskMQError, TransportUnavailable
 
+log = logging.getLogger("taskmq.app")
+
 MAX_WAIT, POLL_INTERVAL = 5.0, 0.02
 """The seconds without progress for which a call waits for a worker, and the seconds between its reads."""
 MAX_IDLE_CONNECTIONS = 4
 MAX_CACHED_POSITIONS = 10_000
+MAX_LOGGED_ROWS = 20
 
 
 class BlockedByRow(TaskMQError):
@@ -55,11 +60,18 @@ class EarlierRows:
         self.close = finalize(self, _close_tables, self._idle_tables, os.getpid())
 
     def convert(
-        self, messages: Iterable[Message], connection: Any, *, only_checks: bool = False, waits: bool = True
+        self,
+        messages: Iterable[Message],
+        connection: Any,
+        *,
+        only_checks: bool = False,
+        waits: bool = True,
+        is_after_commit: bool = False,
     ) -> None:
         """Turn the rows that precede these messages into tasks. With ``only_checks``, only look for a rejected row.
 
-        Without ``waits``, raise ``UnconvertedRow`` instead of waiting for a worker.
+        Without ``waits``, raise ``UnconvertedRow`` instead of waiting for a worker. With ``is_after_commit``, a row
+        whose handler the app lacks is passed after that wait.
 
         Raises:
             TaskMQError: A rejected row holds the order of a message.
@@ -71,7 +83,7 @@ class EarlierRows:
         store, ordered_messages = self._app._enqueue_store, [message for message in messages if is_affected(message)]
         if not ordered_messages or is_converting.get() or not store.facts.complete or self._app.config.eager:
             return
-        call = _Call(self._app, ordered_messages, only_checks=only_checks, waits=waits)
+        call = _Call(self._app, ordered_messages, only_checks=only_checks, waits=waits, is_after_commit=is_after_commit)
         if store.assumes_commit or store.name == "memory":
             self._convert_in_test(call, store, connection)
             return
@@ -136,6 +148,9 @@ class EarlierRows:
             if row_ids is not None and len(earlier_ids) < len(row_ids):
                 give_up_at = monotonic() + max_wait
             elif row_ids is not None and monotonic() >= give_up_at:
+                if call.is_after_commit and self._has_unknown_handler(table, earlier_ids):
+                    _log_passed_rows(call, table, earlier_ids)
+                    return
                 raise UnconvertedRow(
                     f"the task would pass row {earlier_ids[0]} of the inbox {table.name!r}, which may be in its order "
                     "and which this call cannot convert: commit the row if it is yours, let a worker convert or reject "
@@ -148,6 +163,9 @@ class EarlierRows:
             Context().run(InboxConverter(self._app, table, rejection_delay=0.0).convert_rows, row_ids)
             listed_ids = set(row_ids)
             entries = [entry for entry in call.list_rows(table) if entry.id in listed_ids]
+
+    def _has_unknown_handler(self, table: InboxTable, row_ids: list[int]) -> bool:
+        return any(row.handler.decode(errors="replace") not in self._app.handlers for row in table.read_by_id(row_ids))
 
     def _find_earlier_ids(self, call: _Call, table: InboxTable, entries: list[Entry]) -> list[int]:
         """Return the pending rows that the call must not pass. Raise TaskMQError if it would pass a rejected row."""
@@ -193,8 +211,11 @@ class EarlierRows:
 class _Call:
     """The rows that can precede some ordered messages. ``customers`` has their column's values, or is None."""
 
-    def __init__(self, app: InboxApp, messages: Collection[Message], *, only_checks: bool, waits: bool) -> None:
-        self.only_checks, self.waits = only_checks, waits
+    def __init__(
+        self, app: InboxApp, messages: Collection[Message], *, only_checks: bool, waits: bool, is_after_commit: bool
+    ) -> None:
+        self.only_checks, self.waits, self.is_after_commit = only_checks, waits, is_after_commit
+        self.messages = messages
         self.scopes: set[Scope] = {scope for message in messages for scope in scopes_of(message)}
         customers = {message._customer or "" for message in messages}
         self.customers = None if "" in customers else ["", *sorted(customers)]
@@ -209,6 +230,16 @@ class _Call:
             with suppress(TransportUnavailable):
                 return self.list_rows(table)
         return self.list_rows(table)
+
+
+def _log_passed_rows(call: _Call, table: InboxTable, row_ids: list[int]) -> None:
+    log.error(
+        "a call of %s passes row %s of the inbox %r, which may be in its order, because its transaction has committed "
+        "and no worker has converted that row: start a worker, or import the row's handler in this process",
+        ", ".join(sorted({message.handler for message in call.messages})),
+        ", ".join(map(str, row_ids[:MAX_LOGGED_ROWS])),
+        table.name,
+    )
 
 
 def _close_tables(tables: list[InboxTable], pid: int) -> None:

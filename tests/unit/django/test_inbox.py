@@ -90,17 +90,28 @@ def test_deferred_call_behind_a_rejected_row_raises_before_the_commit(redis_app,
     assert [task.customer for task in redis_app.tasks()] == ["bolt"] * 3
 
 
-@pytest.mark.parametrize(("handler", "error"), [("save", "'wrong'"), ("newer", "NULL")])
-def test_row_that_blocks_a_call_after_the_commit_spares_the_others(redis_app, connection, monkeypatch, handler, error):
+def test_committed_call_passes_a_row_whose_handler_is_unknown(redis_app, connection, monkeypatch, caplog):
     from django.db import transaction
 
     monkeypatch.setattr(earlier_rows, "MAX_WAIT", 0.05)
+    save = redis_app.handlers["save"]
+    insert_row(connection, "newer", "acme")
+    with pytest.raises(TaskMQError, match="would pass row 1"):
+        save.enqueue("acme")  # outside a transaction, the caller can repeat the call
+    with transaction.atomic(using=connection.alias):
+        handles = [save.enqueue("acme"), redis_app.start(save.step("acme"))]
+    assert all(redis_app.get(handle.id) for handle in handles)
+    assert [record.levelname for record in caplog.records if "passes row 1 " in record.message] == ["ERROR"] * 2
+
+
+def test_row_that_blocks_a_call_after_the_commit_spares_the_others(redis_app, connection):
+    from django.db import transaction
 
     @transaction.atomic(using=connection.alias)
     def save_all():
         for customer in ("acme", "bolt"):
             redis_app.handlers["save"].enqueue(customer)
-        insert_row(connection, handler, "acme", error)
+        insert_row(connection, "save", "acme", "'wrong'")
 
     with pytest.raises(TaskMQError, match="would pass row 1"):
         save_all()
