@@ -1,11 +1,12 @@
 """Django projects whose store is not their database, so that their calls wait for the commit."""
 
 import uuid
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 
 from taskmq import Debounce, TaskMQError
 from taskmq._app.inbox.schema import create_statements
 from taskmq.testing import Sandbox
+from tests.support.redis_cluster import wait_until
 from tests.unit.conftest import site  # noqa: F401  # a fixture
 from tests.unit.django.conftest import backend, tasks  # noqa: F401  # fixtures
 from tests.unit.django.databases import add_database, django_test_run, sqlite
@@ -17,24 +18,24 @@ def test_calls_whose_earlier_tasks_run_before_the_commit_are_made_after_it(backe
     from django.db import transaction
 
     committed_version, copies = 1, {}
-    with backend(url="memory://", namespace=uuid.uuid4().hex) as app, Sandbox(app) as sandbox:
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
 
         @app.task
         def copy(target: str) -> None:
             copies[target] = committed_version
 
         def save_profile():
-            copy.using(debounce=Debounce("index", wait=1)).enqueue("index")
+            copy.using(debounce=Debounce("index", wait=0.01)).enqueue("index")
             copy.using(key="backup", key_until="started").enqueue("backup")
 
         save_profile()
-        with transaction.atomic():
-            save_profile()
-            sandbox.run("1m")
-            assert copies == {"index": 1, "backup": 1}
-            committed_version = 2
-        sandbox.run("1m")
-    assert copies == {"index": 2, "backup": 2}
+        with ExitStack() as workers:
+            with transaction.atomic():
+                save_profile()
+                workers.enter_context(app.worker(concurrency=1))
+                wait_until(lambda: copies == {"index": 1, "backup": 1}, "the earlier tasks do not run")
+                committed_version = 2
+            wait_until(lambda: copies == {"index": 2, "backup": 2}, "the calls are not made after the commit")
 
 
 def test_call_whose_id_was_read_is_not_made_after_a_rollback(backend):
