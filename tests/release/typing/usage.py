@@ -122,3 +122,11 @@ async def main() -> None:
     await (await app.aschedule("tidy", send.message("a"), cron="0 3 * * *")).adelete()
     load.enqueue(3)  # type: ignore[arg-type]
     await send.aenqueue(3)  # type: ignore[arg-type]
+
+
+@app.task(partition=None)
+def shared_by_all_customers() -> int:
+    return 1
+
+
+assert_type(shared_by_all_customers.enqueue(), Handle[int])

@@ -156,8 +156,8 @@ REFUSED = [
     Refused("more than ten years", using(run_after="3654d"), "run_after '3654d' is not within 0s to 3653d"),
     Refused("the year 9999", using(run_after=datetime(9999, 12, 31, tzinfo=UTC)), "more than ten years ahead"),
     Refused("the last moment", using(run_after=datetime.max.replace(tzinfo=UTC)), "more than ten years ahead"),
-    Refused("negative delay", using(delay=-1), "delay -1 is not within"),
-    Refused("negative timedelta", using(delay=timedelta(seconds=-1)), "delay .* is not within"),
+    Refused("endless delay", using(delay="4000d"), "delay '4000d' is not within"),
+    Refused("endless timedelta", using(delay=timedelta(days=4000)), "delay .* is not within"),
     Refused("expires never", using(expires=timedelta.max), "expires .* is not within"),
     Refused("naive", using(run_after=datetime(2030, 1, 1)), "run_after .* has no time zone"),  # noqa: DTZ001
     Refused("a date", using(run_after=date(2030, 1, 1)), "run_after .* is not a duration"),

@@ -208,7 +208,7 @@ def test_invalid_priorities_are_rejected(send: Task[..., Any], priority: Any) ->
         ({"partition": "!a", "ordered_by": "b"}, "and ordered_by are mutually exclusive"),
         ({"queue": "two words"}, "queue"),
         ({"queue": None}, "queue"),
-        ({"delay": -1}, "delay"),
+        ({"delay": "soon"}, "delay"),
         ({"delay": math.inf}, "delay"),
         ({"run_after": "11000d"}, "run_after"),
         ({"partition": ""}, "partition code"),

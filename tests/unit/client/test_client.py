@@ -36,6 +36,7 @@ from taskmq.client import (
     Worker,
 )
 from taskmq.client import requests as calls
+from taskmq.client.requests import fields_of
 from taskmq.state import Progress
 from tests.unit.server.kit import LOOPBACK, Running
 
@@ -166,7 +167,7 @@ def test_wrong_types_fail_before_anything_is_sent(priority: Any) -> None:
     [
         *({name: 5} for name in ("queue", "handler", "handler_version", "partition", "resource_key", "retry")),
         *({"max_attempts": value} for value in ("3", 2.0, True)),
-        {"payload": {"a": [{1: 2}]}}, {"payload": "\ud800"}, {"delay": -1}, {"timeout": True}, {"available_at": "now"},
+        {"payload": {"a": [{1: 2}]}}, {"payload": "\ud800"}, {"delay": ""}, {"timeout": True}, {"available_at": "now"},
         *({"key": key} for key in (None, 5, "", "é", "a ", " a", "a\nb", "x" * 513)),
     ],
     ids=str,
@@ -372,3 +373,8 @@ def test_async_client_and_worker_run_task(tenant: Running) -> None:
             assert (await api.whoami()).environment_id == tenant.environment
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("options", [{"delay": -0.3}, {"available_at": timedelta(seconds=-1)}], ids=str)
+def test_delay_that_has_passed_is_zero(options: dict[str, Any]) -> None:
+    assert fields_of(options) == {"delay_ms": 0}

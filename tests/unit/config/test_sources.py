@@ -141,3 +141,25 @@ def test_default_database_path_is_logged(
     names = ("taskmq.db", "taskmq.db", "mine.db")
     logged_paths = [record.getMessage().split()[-1] for record in caplog.records]
     assert logged_paths == [str(project.with_name(name)) for name in names]
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "value"),
+    [
+        ("url", " sqlite:///Shop.db \r", "sqlite:///Shop.db"),
+        ("namespace", "Blue ", "Blue"),
+        ("concurrency", "8 ", 8),
+        ("eager", "True ", True),
+        ("log_level", "INFO", "info"),
+        ("pool", "Processes", "processes"),
+        ("prefetch", "AUTO", "auto"),
+        ("inbox", " ", None),
+    ],
+)
+def test_surrounding_spaces_and_the_case_of_a_choice_do_not_matter(name, text, value, monkeypatch) -> None:
+    monkeypatch.setenv(f"TASKMQ_{name.upper()}", text)
+    assert configured_value(name) == value
+
+
+def test_spaces_around_a_url_in_code_select_no_other_file() -> None:
+    assert Config(url="sqlite:///shop.db ").url == "sqlite:///shop.db"

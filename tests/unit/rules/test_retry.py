@@ -88,3 +88,18 @@ def test_default_retries_exceptions_but_not_exits() -> None:
 def test_values_outside_their_range_are_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(InvalidArgument, match=next(iter(wrong))):
         Retry(**wrong)
+
+
+@pytest.mark.parametrize(
+    ("policy", "members", "is_retried"),
+    [
+        (Retry(on=(OSError,)), [ConnectionError(), ExceptionGroup("inner", [TimeoutError()])], True),
+        (Retry(on=(OSError,)), [ConnectionError(), ValueError()], False),
+        (Retry(on=(ExceptionGroup,)), [ValueError()], True),
+        (Retry(never=(ValueError,)), [ConnectionError(), ExceptionGroup("inner", [ValueError()])], False),
+        (Retry(never=(ValueError,)), [ConnectionError()], True),
+        (Retry(never=(ExceptionGroup,)), [ConnectionError()], False),
+    ],
+)
+def test_policy_applies_to_the_members_of_a_group(policy: Retry, members: list[Exception], is_retried: bool) -> None:
+    assert policy.retries(ExceptionGroup("calls", members)) is is_retried

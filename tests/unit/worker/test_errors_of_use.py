@@ -53,7 +53,7 @@ MISTAKES = {
     "wait": (lambda charge: charge.enqueue(1, 10).result(), "waits for the result of a task"),
     "child": (lambda charge: current().result(current().spawn("a", charge.message(1, -1))), "TaskFailed"),
     "expired child": (
-        lambda charge: current().result(current().spawn("a", charge.using(delay=9, expires=1).message(1, 1))),
+        lambda charge: current().result(current().spawn("a", charge.using(expires=0).message(1, 1))),
         "TaskFailed",
     ),
 }

@@ -353,7 +353,7 @@ def test_signals_work_in_coroutines(app: App, executor: Executor) -> None:
 
 
 @pytest.mark.parametrize("make", [RetryLater, Defer])
-@pytest.mark.parametrize("delay", [-1, "soon", math.nan, None], ids=repr)
+@pytest.mark.parametrize("delay", ["4000d", "soon", math.nan, None], ids=repr)
 def test_a_signal_checks_its_delay(make: Any, delay: Any) -> None:
     with pytest.raises(ValueError, match="delay"):
         make(delay)

@@ -292,7 +292,7 @@ BAD_CALLS: list[tuple[Any, type[Exception], str]] = [
     (lambda task: task.checkpoint("a", str, "x" * 300_000), PayloadTooLarge, "262,144"),
     (lambda task: task.advance("a", object()), InvalidArgument, "cursor 'a' cannot be stored"),
     (lambda task: task.sleep("a", "soon"), InvalidArgument, "sleep 'a'"),
-    (lambda task: task.receive("a", timeout=-1), InvalidArgument, "timeout of receive 'a'"),
+    (lambda task: task.receive("a", timeout="soon"), InvalidArgument, "timeout of receive 'a'"),
     (lambda task: task.receive("text", type=int), InvalidArgument, "does not match its type"),
     (lambda task: task.complete(result=object()), InvalidArgument, "cannot be sent as JSON"),
 ]

@@ -285,7 +285,7 @@ def test_apply_times_out_immediately(app):
         (lambda task: task.wait_first("it", timeout=1), "wait_first 'it' waits for nothing"),
         (lambda task: task.wait_first("it", messages=["a"], topics=["a"]), "wait_first 'it' lists 'a' twice"),
         (lambda task: task.wait_first("it", messages="ab"), "messages of wait_first 'it' is 'ab': pass a list"),
-        (lambda task: task.wait_first("it", messages=["a"], timeout=-1), "timeout of wait_first 'it' -1"),
+        (lambda task: task.wait_first("it", messages=["a"], timeout="soon"), "timeout of wait_first 'it' 'soon'"),
         (lambda task: task.wait_first("it", children=["a"]), "pass wait_first 'it' a handle"),
         (lambda task: task.wait_first("it", messages=["a"], until=datetime.now(UTC), timeout=1), "'it' has both"),
         (lambda task: [task.wait_first("it", messages=["sent"]) for _ in "ab"], "wait_first 'it' is used twice"),
