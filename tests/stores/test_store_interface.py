@@ -77,7 +77,7 @@ def test_third_party_scheme_is_rejected_with_the_next_step():
 @pytest.mark.parametrize(
     ("url", "options", "problem"),
     [
-        ("redis://cache", {"connection": object()}, "redis cannot join your transaction"),
+        ("redis://cache", {"connection": object()}, "redis cannot join your transaction: insert a row into an inbox"),
         ("https://tasks.example", {"limit": Limit("llm", budget="1/s")}, "server does not support Limit"),
         ("amqp://broker", {"partition": "acme", "ordered_by": "7"}, "amqp does not support partition together"),
         ("amqp://broker", {"ordered_by": "7"}, "a failed task cannot hold its order"),

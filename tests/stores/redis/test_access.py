@@ -145,8 +145,9 @@ def test_authority_without_key_usage_is_accepted_with_the_option_that_the_error_
 @pytest.mark.parametrize("pattern", ["redis://:default-pw@{tls}", "rediss://:default-pw@{tcp}"])
 def test_tls_mismatch_is_reported(doors: Doors, pattern: str) -> None:
     store = open_store(doors.url(pattern) + "?socket_connect_timeout=0.2")
-    with pytest.raises(TransportUnavailable, match=r"rediss?://:\*+@127\.0\.0\.1"):
+    with pytest.raises(TransportUnavailable, match=r"rediss?://:\*+@127\.0\.0\.1") as caught:
         enqueue(store)
+    assert ("write rediss://" in str(caught.value)) == pattern.startswith("redis:")
     store.close()
 
 

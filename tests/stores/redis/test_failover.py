@@ -10,6 +10,8 @@ import pytest
 
 from taskmq import App
 from taskmq._stores.base import Claim, Settle, Settlement, Store, Wait
+from taskmq._stores.redis.client.replicas import Replicas
+from taskmq._stores.redis.client.settings import Settings
 from taskmq._stores.registry import open_store
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.outcome import Ack
@@ -179,3 +181,16 @@ def test_short_socket_timeout_does_not_break_waiting(lua: str, tmp_path: Path) -
     store = open_store(redis_server().url(f"{tmp_path.name}:", lua=lua, socket_timeout="0.2"))
     assert store.wait(Wait(queues=("q",), timeout=0.5)) is False
     store.close()
+
+
+def test_lagging_replica_is_waited_for_again_after_the_primary_has_restarted() -> None:
+    replicas = Replicas(Settings("redis://primary?min_replicas=0"), lambda connection, count: False)
+
+    def count_awaited_replicas(primary_offset: int, replica_offset: int, confirmed_count: int | None = None) -> int:
+        replica = f"ip=replica,port=1,state=online,offset={replica_offset},lag=0"
+        info = {"master_repl_offset": str(primary_offset), "slave0": replica}
+        return replicas._state_from(info, confirmed_count).current_count
+
+    assert count_awaited_replicas(5000, 4000, confirmed_count=0) == 0
+    assert count_awaited_replicas(6000, 4500) == 0
+    assert count_awaited_replicas(100, 100) == 1
