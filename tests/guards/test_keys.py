@@ -2,7 +2,7 @@
 
 import pytest
 
-from taskmq import current
+from taskmq import IdempotencyConflict, current
 from taskmq.testing import Sandbox
 
 
@@ -104,3 +104,15 @@ def test_sale_that_expires_after_its_charge_is_not_charged_by_the_next_sweep(app
         open_sales.append(8)
         sandbox.run("1h")
     assert charges == [7, 8]
+
+
+def test_other_call_conflicts_with_a_key_whose_record_is_gone(app):
+    @app.task(key="transfer-1", key_ttl="7d")
+    def transfer(source: int, target: int, fee: int = 0) -> None: ...
+
+    with Sandbox(app) as sandbox:
+        transfer.enqueue(1, 2)
+        sandbox.run("3d")
+        for arguments in ({"source": 2, "target": 1}, {"source": 1, "target": 2, "fee": 1}):
+            with pytest.raises(IdempotencyConflict):
+                transfer.enqueue(**arguments)
