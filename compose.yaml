@@ -1,7 +1,6 @@
 # PostgreSQL, a worker of examples/reports, the dashboard and a server. docs/operation/deploy.md says how to use it.
 x-taskmq: &taskmq
-  build: {context: ., dockerfile: Containerfile}
-  image: taskmq
+  build: {context: ., dockerfile: Containerfile}  # each service has its own tag, because they are built concurrently
   environment: {TASKMQ_URL: "postgresql://taskmq:taskmq@db/taskmq"}
   restart: unless-stopped
   depends_on:

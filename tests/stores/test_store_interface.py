@@ -69,8 +69,8 @@ def test_no_caller_asks_whether_a_store_has_a_method():
     assert questions == []
 
 
-def test_third_party_scheme_is_rejected_with_the_next_step():
-    with pytest.raises(ConfigError, match=r"nats://queue.*must be one of sqlite://.*taskmq move of version 1\.6"):
+def test_unknown_scheme_is_rejected_with_the_known_ones():
+    with pytest.raises(ConfigError, match=r"nats://queue.*must be one of sqlite://"):
         open_store("nats://queue")
 
 

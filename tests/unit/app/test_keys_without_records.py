@@ -1,6 +1,7 @@
 """Equal calls are duplicates in any form, also after the first task's record has been deleted."""
 
 from contextlib import closing
+from typing import Annotated
 
 import pytest
 
@@ -22,7 +23,7 @@ FORMS = [
 ]
 
 
-@pytest.mark.parametrize("annotation", [int, Encrypted[int]], ids=["plain", "encrypted"])
+@pytest.mark.parametrize("annotation", [int, Annotated[int, Encrypted]], ids=["plain", "encrypted"])
 @pytest.mark.parametrize(("args", "kwargs"), FORMS)
 def test_every_form_is_a_duplicate_on_the_third_day(args, kwargs, annotation):
     app = App("memory://", encryption_keys=["k" * 43 + "="])

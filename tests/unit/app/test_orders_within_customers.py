@@ -172,3 +172,9 @@ def test_step_that_removes_its_handlers_key_keeps_the_order():
 
         workflow = app.start([ship.using(key=None).step(7)])
         assert [step.partition for step in workflow.steps()] == ["!order-7"]
+
+
+def test_error_names_the_longest_name_of_an_order(app):
+    app.ref("task").using(partition="c" * 255, ordered_by="o" * 254).enqueue()
+    with pytest.raises(InvalidArgument, match=r"ordered_by .*254"):
+        app.ref("task").using(ordered_by="o" * 255)

@@ -165,7 +165,13 @@ def test_projects_with_the_same_entry_name_keep_their_own_schedules_across_resta
 
 def test_listing_shows_the_weekday_of_a_crontab_with_a_day_of_the_month(app):
     app.conf.beat_schedule = {"first": {"task": "note", "schedule": schedules.crontab("0", "9", "mon", "1-7")}}
-    assert load(app).declared["first"]()._weekday_note == ", only on Mon"
+    native_app = load(app)
+    assert native_app.declared["first"]()._weekday_note == ", only on Mon"
+    with native_app.worker():
+        starts = native_app.schedule("first").next(12)
+        next_at = native_app.schedule("first").info().next_at
+    assert {(start.isoweekday(), start.day <= 7) for start in starts} == {(1, True)}
+    assert next_at == starts[0].timestamp() * 1e6
 
 
 @pytest.mark.parametrize("is_shared", [False, True])

@@ -207,6 +207,13 @@ def test_a_key_column_is_the_key(taskmq: Taskmq, shop: Path) -> None:
     assert [task.key for task in tasks()] == ["1", "2"]
 
 
+@pytest.mark.parametrize("header", ["text", "Text"])
+def test_column_arg_matches_its_column_and_parameter_as_a_header_does(taskmq: Taskmq, shop: Path, header: str) -> None:
+    write("n.csv", f"{header},a\nx,1\n")
+    taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv", "--column-arg", "Text")
+    assert kwargs() == [{"text": "x"}]
+
+
 def test_column_args_choose_and_rename(taskmq: Taskmq, shop: Path) -> None:
     write("n.csv", "body,a,b\nx,1,2\n")
     taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv", "--column-arg", "body=text")

@@ -13,7 +13,11 @@ import pytest
 from taskmq import App, TaskState
 from taskmq._app.doctor import find_blocked_queues
 from taskmq._stores.base import Claim
+from taskmq._stores.registry import open_schema
+from taskmq._stores.sql.constants import ADDED_COLUMNS
+from tests.support.mariadb_server import mariadb_server
 from tests.support.processes import is_running
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 SHOP = """
@@ -135,3 +139,24 @@ def test_periodic_checks_do_not_read_the_project_again(project, monkeypatch):
         monkeypatch.setenv("TASKMQ_LEASE", "not a duration")
         shutil.rmtree(project)
         assert find_blocked_queues(app.store) == []
+
+
+@pytest.mark.parametrize("open_server", [postgres_server, mariadb_server], ids=["postgresql", "mariadb"])
+def test_worker_waits_for_the_columns_that_a_migration_adds(open_server, tmp_path):
+    server, location = open_server(), "before_migration"
+    server.execute(f"CREATE SCHEMA {location}")
+    schema = open_schema(url := server.url(location))
+    schema.up()
+    for table, column in (name.split(".") for name in ADDED_COLUMNS if name.endswith("budget")):
+        server.execute(f"ALTER TABLE {table} DROP COLUMN {column}", location)
+    (tmp_path / "shop.py").write_text("from taskmq import App\napp = App()\napp.task(name='add')(lambda: 3)")
+    command = [sys.executable, "-m", "taskmq", "worker", "shop:app"]
+    environment = os.environ | {"TASKMQ_URL": url}
+    with subprocess.Popen(command, cwd=tmp_path, env=environment, stderr=subprocess.PIPE, text=True) as worker:
+        try:
+            assert any("run taskmq migrate up" in line for line in worker.stderr)
+            schema.up()
+            with App(url) as app:
+                assert app.ref("add").enqueue().result(timeout=60) == 3
+        finally:
+            worker.kill()

@@ -270,7 +270,8 @@ def test_status_shows_a_union_without_its_tag(app):
     with Sandbox(app) as sandbox:
         task, workflow = choose.enqueue(), app.start({"method": choose.step()})
         sandbox.run()
-        assert task.status().result == {"iban": "DE02"}
+        assert task.status().result == task.info().result == app.get(task.id).result == {"iban": "DE02"}
+        assert task.result() == Bank("DE02")
         assert workflow.status().result == app.handle(workflow.id).status().result == {"method": {"iban": "DE02"}}
 
 

@@ -256,6 +256,9 @@ def test_openapi_avoids_shapes_that_client_generators_mishandle(tenant: Running)
     assert [field for field in fields if "default" in field] == []
     assert any("The default is `0`." in field.get("description", "") for field in fields)
     assert [schema for schema in schemas if "oneOf" in schema] == []
+    variants = [variant for field in fields for variant in field.get("anyOf", [field])]
+    assert [variant for variant in variants if variant.get("type") == "array" and "items" not in variant] == []
+    assert {variant.get("type") for variant in variants if repr(variant.get("enum")) == "[True]"} == {"boolean"}
     responses = [r for path in document["paths"].values() for op in path.values() for r in op["responses"].values()]
     errors = [response["content"]["application/json"]["schema"] for response in responses if "x-codes" in response]
     assert {tuple(schema.items()) for schema in errors} == {(("$ref", "#/components/schemas/ErrorEnvelope"),)}

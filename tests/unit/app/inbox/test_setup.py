@@ -7,11 +7,13 @@ import subprocess
 import sys
 import uuid
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from taskmq import App, ConfigError
 from taskmq._app.inbox.schema import create_statements
+from taskmq.web import Dashboard
 from tests.support.inbox import ENGINES, Sender
 from tests.support.mariadb_server import mariadb_server
 from tests.support.servers import redis_server
@@ -225,3 +227,16 @@ with Sandbox(app) as tasks:
 print([name for name in sys.modules if "inbox" in name])
 """
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["[]", "[]"]
+
+
+@on_databases
+def test_due_rows_count_as_demand(app, sender):
+    app.task(name="mail", queue="mail")(lambda: None)
+    app.task(name="save")(lambda: None).enqueue()
+    sender.insert_many([("mail", [], "acme"), ("mail", [], "bolt"), ("save", [], "acme"), ("unknown", [], "acme")])
+    statement = f"INSERT INTO {sender.name}(handler, arguments, run_after) VALUES ('mail', '[]', %s)"
+    sender.execute(statement, f"{datetime.now(UTC) + timedelta(days=2):%Y-%m-%d %H:%M:%S}")
+    with closing(Dashboard(app, access=lambda request: None)) as dashboard:
+        text = dashboard.metrics().body.decode()
+    demands = re.findall(r'^taskmq_queue_demand{queue="(\w+)"} (\d+)', text, re.MULTILINE)
+    assert dict(demands) == {"default": "2", "mail": "2"}
