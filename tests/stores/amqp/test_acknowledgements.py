@@ -2,6 +2,7 @@
 
 import random
 import threading
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -168,3 +169,23 @@ def test_flushing_does_not_strand_the_queue_registry_in_its_relay(open_app, monk
             for future in flushes:
                 future.result()
         assert store.queue_names() == ["default"]
+
+
+def test_next_task_of_an_order_waits_until_the_broker_has_stored_the_acknowledgement(open_app):
+    """After a crash, the broker would otherwise deliver finished tasks again, behind their successors."""
+    with open_app() as app:
+        app.store.change_queue("default", {"on_dead": "continue"})
+        app.enqueue_many(app.ref("edit").using(ordered_by="document").message(number) for number in range(2))
+        (first,) = claim(app.store, 1)
+        settle = Settle(items=[Settlement(first, outcome.Ack())])
+        rabbitmq_server().evaluate("sys:suspend(ra_log_wal)")  # as if the disk had stalled
+        with ThreadPoolExecutor(1) as pool:
+            try:
+                settling_call = pool.submit(app.store.settle, settle)
+                time.sleep(0.5)
+                early_deliveries = app.store.claim(Claim(queues=["default"], limit=1, worker="w")).deliveries
+            finally:
+                rabbitmq_server().evaluate("sys:resume(ra_log_wal)")
+            settling_call.result()
+        assert list(early_deliveries) == []
+        assert len(claim(app.store, 1)) == 1
