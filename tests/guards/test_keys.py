@@ -116,3 +116,18 @@ def test_other_call_conflicts_with_a_key_whose_record_is_gone(app):
         for arguments in ({"source": 2, "target": 1}, {"source": 1, "target": 2, "fee": 1}):
             with pytest.raises(IdempotencyConflict):
                 transfer.enqueue(**arguments)
+
+
+def test_call_after_an_imported_task_has_finished_runs_if_the_key_ends_with_the_task(app, import_rows):
+    synchronizations = []
+
+    @app.task(name="sync", key=lambda account: f"sync-{account}", key_until="finished")
+    def sync(account: int) -> None:
+        synchronizations.append(account)
+
+    with Sandbox(app) as sandbox:
+        assert "as safe as repeating" in import_rows("sync", "account", "7")
+        sandbox.run()
+        sync.enqueue(7)
+        sandbox.run()
+    assert synchronizations == [7, 7]
