@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from taskmq import App, Dead, EncryptionError, InvalidArgument, QueueFull, Retry, TaskState, current
+from taskmq import App, Dead, EncryptionError, InvalidArgument, QueueFull, Retry, TaskFailed, TaskState, current
 from taskmq.testing import Sandbox
 from tests.support.waiting import until
 
@@ -135,3 +135,22 @@ def test_step_with_a_constant_key_is_rejected(app):
     with pytest.raises(InvalidArgument, match=r"using\(key=None\)"):
         report.step()
     assert [step.key for step in app.start(report.using(key=None).step()).steps()] == [None]
+
+
+@pytest.mark.parametrize(("never", "state"), [((), "SUCCEEDED"), ((TaskFailed,), "FAILED")])
+def test_policy_that_lists_task_failed_retries_the_parent(app, never, state):
+    @app.task
+    def ask_supplier(number: int) -> int:
+        if number == 1:
+            raise Dead("sold out")
+        return number
+
+    @app.task(retry=Retry(max_attempts=3, on=(TaskFailed,), never=never))
+    def buy() -> int:
+        task = current()
+        return task.result(task.spawn(f"supplier-{task.attempt}", ask_supplier.message(task.attempt)))
+
+    with Sandbox(app) as sandbox:
+        handle = buy.enqueue()
+        sandbox.run("1h", raise_errors=False)
+        assert handle.state() == state
