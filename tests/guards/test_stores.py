@@ -8,6 +8,7 @@ from alembic.autogenerate import produce_migrations
 from alembic.migration import MigrationContext
 
 from taskmq import App, OutcomeUnknown, TaskMQError
+from tests.support.alembic_plugin import load_alembic_plugin
 from tests.support.inbox import Sender
 from tests.support.redis_cluster import RedisCluster, wait_until
 
@@ -35,6 +36,7 @@ def test_call_by_name_does_not_pass_the_row_of_a_handler_that_only_workers_have(
 
 
 def test_alembic_creates_a_declared_table_with_taskmqs_prefix_and_drops_an_obsolete_one():
+    load_alembic_plugin()
     metadata = sqlalchemy.MetaData()
     sqlalchemy.Table("taskmq_inbox", metadata, sqlalchemy.Column("id", sqlalchemy.Integer, primary_key=True))
     with sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool).begin() as connection:
