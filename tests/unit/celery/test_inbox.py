@@ -20,7 +20,7 @@ def test_row_gets_the_options_of_the_decorator_and_the_route(app, tmp_path):
         app.conf.update(taskmq_inbox=sender.name, taskmq_inbox_url=sender.url)
         app.conf.update(task_routes=[route], taskmq_priorities="rabbitmq")
         sender.insert_many([("save", [7], "acme"), ("save", {"document": 8, "size": 1}, ""), ("save", {"a": 1}, "")])
-        with Sandbox(load(app)) as sandbox:
+        with Sandbox(load(app), inbox=True) as sandbox:
             assert sandbox.run() == 2
             tasks = sorted(load(app).tasks(), key=lambda task: task.queue)
         assert [(task.queue, task.priority, task.partition, task.customer) for task in tasks] == [

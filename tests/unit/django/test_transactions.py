@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from taskmq import (
+    App,
     ConfigError,
     Debounce,
     IdempotencyConflict,
@@ -18,6 +19,7 @@ from taskmq import (
     MessageConflict,
     QueueFull,
     ScheduleNotFound,
+    TaskMQError,
     TaskState,
     ended,
 )
@@ -27,6 +29,7 @@ from taskmq.outcome import Dead, Defer
 from taskmq.testing import Sandbox
 from tests.stores.sql.helpers import claim, work_off
 from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import redis_server
 from tests.support.sql_servers import postgres_server
 from tests.unit.django.databases import add_database, django_test_run, mariadb, postgresql, sqlite
 
@@ -117,7 +120,7 @@ def test_check_says_when_tasks_are_enqueued_after_the_commit(backend, tmp_path, 
 @pytest.mark.parametrize(
     "options",
     [
-        {"key": "k"},
+        {"key": "k", "key_until": "finished"},
         {"key": "k", "replace": True, "run_after": datetime(2020, 1, 1, tzinfo=UTC)},
         {"debounce": Debounce("k", wait=60)},
     ],
@@ -131,7 +134,7 @@ def test_id_of_a_deferred_call_that_may_be_a_duplicate_is_unknown_until_the_comm
         with transaction.atomic():
             again, plain = process.enqueue("event"), app.ref("process").enqueue()
             workflow = app.start(app.ref("process").step(), key="w")
-            for handle, attribute in [(again, "id"), (again, "duplicate"), (workflow, "id")]:
+            for handle, attribute in [(again, "id"), (again, "duplicate"), (workflow, "duplicate")]:
                 with pytest.raises(InvalidArgument, match="unknown until the transaction commits"):
                     getattr(handle, attribute)
             assert "uncommitted" in repr(again)
@@ -143,7 +146,44 @@ def test_id_of_a_deferred_call_that_may_be_a_duplicate_is_unknown_until_the_comm
             first.send("approval", False)
 
 
-def test_result_of_a_django_task_with_a_key_has_no_id_until_the_commit_and_can_be_pickled(backend):
+@pytest.mark.parametrize("store", ["memory", "redis"])
+def test_id_of_a_deferred_call_with_a_plain_key_is_looked_up(backend, store):
+    from django.db import transaction
+
+    with backend(url="memory://" if store == "memory" else redis_server().url(), namespace=uuid.uuid4().hex) as app:
+        invoice = app.ref("invoice")
+        stored = invoice.using(key="old").enqueue()
+        with transaction.atomic():
+            handles = [invoice.using(key=key).enqueue() for key in ("old", "new", "new")]
+            handles.append(app.start(invoice.step(), key="workflow"))
+            read_ids = [handle.id for handle in handles]
+            assert {handle.state() for handle in handles} == {TaskState.QUEUED}
+            assert len(list(app.tasks())) == 1
+        assert read_ids == [handle.id for handle in handles]
+        assert (read_ids[0], read_ids[1]) == (stored.id, read_ids[2])
+        assert [handle.duplicate for handle in handles] == [True, False, True, False]
+
+
+def test_deferred_call_whose_read_id_is_outdated_raises_after_the_other_calls(backend):
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
+        invoice, ids = app.ref("invoice", key="sale-7"), []
+
+        @transaction.atomic
+        def request_invoice():
+            ids.append(invoice.enqueue().id)
+            app.ref("mail").enqueue()
+            ids.append(App.enqueue_many(app, [invoice.message()])[0].id)  # as another request would
+
+        with pytest.raises(TaskMQError) as raised:
+            request_invoice()
+        assert len(set(ids)) == 2
+        assert all(task_id in str(raised.value) for task_id in ids)
+        assert sorted(task.handler for task in app.tasks()) == ["invoice", "mail"]
+
+
+def test_result_of_a_django_task_with_a_key_has_the_id_of_the_keys_task_and_can_be_pickled(backend):
     from django.db import transaction
 
     from tests.unit.django.django_tasks import process_event
@@ -152,8 +192,7 @@ def test_result_of_a_django_task_with_a_key_has_no_id_until_the_commit_and_can_b
         first = process_event.using(priority=50).enqueue("acme", "event")
         with transaction.atomic():
             again = process_event.using(priority=50).enqueue("acme", "event")
-            with pytest.raises(InvalidArgument, match="unknown until the transaction commits"):
-                _ = again.id
+            assert again.id == first.id
         copy = pickle.loads(pickle.dumps(again))
         assert (copy.id, copy.task.priority, copy.task.partition) == (first.id, 50, process_event.partition)
 

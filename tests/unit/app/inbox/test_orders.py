@@ -150,7 +150,7 @@ def test_row_inherits_nothing_from_the_task_that_converts_it(app, sender):
         sender.insert("publish", ["acme", 1, "row"])
         publish.enqueue("acme", 1, current().handler)
 
-    with Sandbox(app) as sandbox:
+    with Sandbox(app, inbox=True) as sandbox:
         sync.enqueue()
         sandbox.run()
         assert {task.args[2]: task.customer for task in app.tasks(handler="publish")} == {"row": None, "sync": "bolt"}
