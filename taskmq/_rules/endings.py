@@ -19,6 +19,8 @@ OUT_OF_TIME = "expired"
 OUT_OF_TIME_ERROR = "its time was up before an attempt succeeded"
 SKIPPED = "an operator skipped it"
 """The error of a task that an operator has made FAILED, so that its order continues."""
+KEEPS_KEY = "task:keeps_key"
+"""The value of a task that was cancelled by its id, and whose key therefore lasts for its whole ``key_ttl``."""
 
 Decision = Literal["superseded", "cancelled_job", "skipped", "compensated"]
 
@@ -32,6 +34,7 @@ class EndingFacts(NamedTuple):
     * ``has_failed_attempt``: Whether an attempt has failed since it was enqueued, or retried by an operator.
     * ``has_steps``, ``has_suspended``: Whether it has waited for steps, or as a long task.
     * ``key_ends_with_task``: Whether its ``key_until`` is ``"started"`` or ``"finished"``.
+    * ``keeps_key``: Whether it has the value ``KEEPS_KEY``.
     * ``decision``: What an operator or the program has done about the failure since.
     """
 
@@ -47,6 +50,7 @@ class EndingFacts(NamedTuple):
     key_ends_with_task: bool = False
     is_debounced: bool = False
     is_replaceable: bool = False
+    keeps_key: bool = False
     decision: Decision | None = None
 
 
@@ -87,7 +91,7 @@ def effects_of(facts: EndingFacts) -> Effects:
         # The steps of a root decide about its key (``_jobs/endings/reactions.py``). The next call takes over the key
         # of a replaceable task.
         is_key_unused = not (facts.has_started or facts.has_steps or facts.is_replaceable or is_moved)
-        frees_key = facts.key_ends_with_task or is_key_unused
+        frees_key = facts.key_ends_with_task or (is_key_unused and not facts.keeps_key)
         return Effects(state, reason, error, False, frees_key, None if is_moved else "aborted", None)
     exclusion = "skipped" if error == SKIPPED else facts.decision
     return Effects(

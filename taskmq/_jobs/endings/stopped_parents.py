@@ -1,6 +1,6 @@
 """Find the parents that a bulk retry restarts with their children, whatever their own handler, queue or customer."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from taskmq._jobs.endings.bulk_exclusions import bulk_exclusions_of
 from taskmq._jobs.endings.members import members_of, unhandled_failed_children
@@ -11,7 +11,9 @@ from taskmq._stores.base import Store
 from taskmq.state import TaskInfo, TaskState
 
 
-def with_stopped_parents(store: Store, pages: Iterable[Sequence[TaskInfo]]) -> Iterator[Sequence[TaskInfo]]:
+def with_stopped_parents(
+    store: Store, pages: Iterable[Sequence[TaskInfo]], included: Collection[str] = ()
+) -> Iterator[Sequence[TaskInfo]]:
     """Yield these pages, and then the other parents that only their tasks have made fail, at any depth.
 
     The retries of those parents therefore run no further step or child. The retry of a step reopens its workflow.
@@ -27,7 +29,7 @@ def with_stopped_parents(store: Store, pages: Iterable[Sequence[TaskInfo]]) -> I
         links = (next(chains.walk(store, *ids), None) for family, ids in members.items() if family not in covered_ids)
         owners = {link.owner.id: link.owner for link in links if link and link.owner.id not in covered_ids}
         level = [owner for owner in owners.values() if (ids := _cause_ids(store, owner)) and ids <= covered_ids]
-        excluded_ids = bulk_exclusions_of(store, level) | rejections_of(store, level) if level else {}
+        excluded_ids = bulk_exclusions_of(store, level, included) | rejections_of(store, level) if level else {}
         level = [owner for owner in level if owner.id not in excluded_ids]
         covered_ids.update(owner.id for owner in level)
         members = _member_of_each_family(level)

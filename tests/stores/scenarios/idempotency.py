@@ -6,8 +6,9 @@ from typing import Any
 from taskmq._model.message import Message
 from taskmq._model.queue import Limit
 from taskmq.errors import IdempotencyConflict
+from taskmq.outcome import Expire
 from taskmq.state import TaskState
-from tests.stores.scenarios.kit import Kit
+from tests.stores.scenarios.kit import Kit, needs
 
 DAY = 86400
 
@@ -333,6 +334,46 @@ def enqueue_frees_the_key_of_a_task_that_was_cancelled_unstarted(kit: Kit) -> No
     kit.hand_back("prefetched")
     kit.defer("interrupted", delay=0)
     assert [_is_free(kit, key) for key in "piw"] == [True, False, True]
+
+
+def enqueue_keeps_the_key_ttl_of_a_task_that_was_cancelled_by_its_id(kit: Kit) -> None:
+    """A cancellation by id does not shorten a ``key_ttl``, even if a worker has prefetched the task (§7)."""
+    kit.enqueue("prefetched", key="p", key_ttl=5)
+    kit.enqueue("waiting", key="w", key_ttl=5)
+    kit.enqueue("untimed", key="u")
+    kit.enqueue("in bulk", key="b", key_ttl=5)
+    kit.claim()
+    kit.store.cancel_keeping_keys([kit.info(name).id for name in ("prefetched", "waiting", "untimed")])
+    kit.cancel("in bulk")
+    kit.hand_back("prefetched")
+    assert [_is_free(kit, key) for key in "pwub"] == [False, False, True, True]
+    kit.advance(5)
+    kit.maintain()
+    assert all(_is_free(kit, key) for key in "pw")
+
+
+@needs("complete")
+def kept_key_is_not_freed_afterwards(kit: Kit) -> None:
+    """``free_key`` leaves the key of a task that ``keep_keys`` has marked, such as a workflow's root (§7)."""
+    kit.enqueue("root", key="r", key_ttl=5)
+    kit.store.keep_keys([kit.info("root").id])
+    kit.cancel("root")
+    kit.store.free_key(kit.info("root").id)
+    assert not _is_free(kit, "r")
+
+
+def expire_ends_a_claimed_task_as_if_it_had_never_been_claimed(kit: Kit) -> None:
+    """The outcome ``Expire`` uses no attempt, releases the task's key, and lets its order continue (§2, §7)."""
+    kit.enqueue("late", "next", partition="!van")
+    assert kit.claim() == ["late"]
+    assert kit.settle_all([("late", Expire())]) == [True]
+    assert kit.claim() == ["next"]
+    kit.enqueue("keyed", key="k")
+    assert kit.settle_all([(name, Expire()) for name in kit.claim()]) == [True]
+    assert [(kit.info(name).state, kit.info(name).attempt) for name in ("late", "keyed")] == [
+        (TaskState.EXPIRED, 0)
+    ] * 2
+    assert _is_free(kit, "k")
 
 
 def enqueue_of_a_duplicate_changes_nothing(kit: Kit) -> None:

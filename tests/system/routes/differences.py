@@ -68,9 +68,9 @@ DIFFERENCES = [
     ),
     Difference(
         _WITHOUT_CODE,
-        dict.fromkeys((rules.Customer, rules.Order, rules.Debouncing, rules.Expiry), "missing_options"),
+        dict.fromkeys((rules.Customer, rules.Order, rules.Debouncing), "missing_options"),
         "The sender lacks the handler's code. Unless it passes a value or `None`, the task fails with "
-        "`missing_options` before it starts. For `expires`, that happens only if it would start too late.",
+        "`missing_options` before it starts.",
     ),
     Difference((routes.Name,), {rules.Key: "missing_options"}, "The same."),
     Difference((routes.Http,), {rules.Key: [1, 1]}, "The request's `Idempotency-Key` replaces it."),

@@ -194,3 +194,18 @@ def test_operators_retry_runs_the_task_on_other_stores(store, tmp_path):
             assert (task.reason, calls) == ("missing_options", [])
             app.dead_letters("default").replay(task.id)
             until(lambda: calls)
+
+
+def test_late_task_expires_and_lets_its_order_continue(app):
+    positions, aborted_ids = [], []
+    app.task(name="show", ordered_by="van", expires="5m")(lambda minute: positions.append(minute))
+    app.on("aborted")(lambda task: aborted_ids.append(task.id))
+    show = app.ref("show", ordered_by="van")
+    late_handles = [show.using(key=minute).enqueue(minute) for minute in range(2)]
+    time.sleep(360)
+    show.enqueue(6)
+    with app.worker():
+        time.sleep(20)
+    assert [(handle.state(), handle.retry()) for handle in late_handles] == [("EXPIRED", False)] * 2
+    assert (positions, sorted(aborted_ids)) == ([6], sorted(handle.id for handle in late_handles))
+    assert not show.using(key=0).enqueue(0).duplicate

@@ -10,6 +10,7 @@
 --          d  defer            "delay,whole"
 --          s  suspend          the argument of d, then the keys that the task waits for (save.lua)
 --          y  yield
+--          e  expire
 --          l  leave            version, new body
 --          k  with a limit     its key, its terms or "", its n or cost or "", new body
 --          x  dead             reason, error, traceback
@@ -31,6 +32,7 @@ local OUTCOMES = {
   d = {argument_count = 1, action = 'defer'},
   s = {argument_count = 2, action = 'defer', suspends = true},
   y = {argument_count = 0, action = 'yield', returns_task = true},
+  e = {argument_count = 0, action = 'expire', returns_task = true},
   l = {argument_count = 2, action = 'leave', returns_task = true},
   k = {argument_count = 4, action = 'replace_limit', returns_task = true},
   x = {argument_count = 3, action = 'fail', uses_attempt = true},
@@ -166,7 +168,7 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
   local acked = action == 'ack'
   if partition.ordered and not acked and not is_returned then set(task, 'keeps_partition', 1) end
   if outcome.uses_attempt then task.attempts = task.attempts + 1 end
-  local forced = not acked and endings.forced_state(task)
+  local forced = not acked and (endings.forced_state(task) or action == 'expire' and 'E')
   if action == 'fail' and forced == 'E' and endings.can_hold(task) then forced = false end
   local error_text, traceback = ARGV[position + 1], ARGV[position + 2] -- of a retry or a failure
   if action == 'retry' then

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from taskmq._model.validation import DEBOUNCE_MARK
 from taskmq._rules.checkpoints import SUSPENDED
-from taskmq._rules.endings import EndingFacts, can_hold
+from taskmq._rules.endings import KEEPS_KEY, EndingFacts, can_hold
 from taskmq._stores.sql.constants import KEY_UNTIL_END
 from taskmq._stores.sql.operations.ending_records import WITH_STEPS
 from taskmq._stores.sql.rows.tasks import TaskRow
@@ -13,7 +13,8 @@ from taskmq.state import TaskState
 
 _FLAGS = f"""SELECT seq, body LIKE :with_steps,
   (SELECT 1 FROM taskmq_checkpoints c WHERE c.task_id=t.id AND c.name='{SUSPENDED}') IS NOT NULL,
-  body LIKE :with_intent AND body NOT LIKE :marked_later
+  body LIKE :with_intent AND body NOT LIKE :marked_later,
+  (SELECT 1 FROM taskmq_checkpoints c WHERE c.task_id=t.id AND c.name='{KEEPS_KEY}') IS NOT NULL
 FROM taskmq_tasks t WHERE seq IN #seqs"""
 _PATTERNS = {
     "with_steps": WITH_STEPS,
@@ -32,7 +33,7 @@ class EndingFactsReader:
     def load(self, tasks: Sequence[TaskRow], state: TaskState, *, are_replaceable: bool = False) -> None:
         """Read the facts of many tasks in one statement. The cancellation of a replaceable task needs no others."""
         if are_replaceable:
-            self._flags |= {task.seq: [False, False, True] for task in tasks}
+            self._flags |= {task.seq: [False, False, True, False] for task in tasks}
         seqs = [task.seq for task in tasks if task.seq not in self._flags and _needs_flags(task, state)]
         for seq, *flags in self._session.query(_FLAGS, seqs=seqs, **_PATTERNS) if seqs else ():
             self._flags[seq] = list(map(bool, flags))
@@ -40,7 +41,7 @@ class EndingFactsReader:
     def facts_of(self, task: TaskRow, state: TaskState, *, is_handed_back: bool) -> EndingFacts:
         """Return the facts of a task, except those of its outcome and its queue."""
         self.load([task], state)
-        has_steps, has_suspended, is_replaceable = self._flags.get(task.seq, (False, False, False))
+        has_steps, has_suspended, is_replaceable, keeps_key = self._flags.get(task.seq, (False,) * 4)
         return EndingFacts(
             state,
             order=task.code,
@@ -51,6 +52,7 @@ class EndingFactsReader:
             key_ends_with_task=task.key_mode == KEY_UNTIL_END,
             is_debounced=(task.idem_key or "").startswith(DEBOUNCE_MARK),
             is_replaceable=is_replaceable,
+            keeps_key=keeps_key,
         )
 
 

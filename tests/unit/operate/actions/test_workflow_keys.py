@@ -10,7 +10,7 @@ def start(shop, **options):
     return shop.app.start(steps, key="album", **options)
 
 
-@pytest.mark.parametrize("options", [{}, {"key_ttl": "1h"}, {"partition": "acme"}], ids=str)
+@pytest.mark.parametrize("options", [{}, {"partition": "acme"}], ids=str)
 def test_start_after_a_cancellation_runs(shop, options):
     cancelled = start(shop, **options)
     cancelled.cancel()

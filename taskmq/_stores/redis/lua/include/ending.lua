@@ -108,6 +108,15 @@ function task_key.free(task, is_deleted)
   end
 end
 
+-- Let a task's key last for its whole TTL (KEEPS_KEY in _rules/endings.py).
+function task_key.keep(task)
+  write('HSET', shared_prefix .. 'values:' .. task.id, 'task:keeps_key', '{"value":true}')
+end
+
+function task_key.is_kept(task)
+  return task.numbers.key_life == 2 and redis.call('HGET', shared_prefix .. 'values:' .. task.id, 'task:keeps_key')
+end
+
 -- Give a replayed task its key back, unless another task has taken the key since.
 function task_key.take(queue, task)
   local digest = task.texts.digest
@@ -225,8 +234,8 @@ function endings.effects_of(queue, task, state, outcome)
     state, outcome = 'F', '"reason":"expired","error":' .. OUT_OF_TIME
   end
   if state ~= 'F' then -- with an outcome, the task was moved to another store
-    local frees_key = key
-      and (key_ends_with_task or not (outcome or has_started(task) or has_steps(task) or is_replaceable(task)))
+    local frees_key = key and (key_ends_with_task
+      or not (outcome or has_started(task) or has_steps(task) or is_replaceable(task) or task_key.is_kept(task)))
     return {state = state, outcome = outcome, frees_key = frees_key, is_aborted = not outcome}
   end
   local function has_error(text) return find(outcome, ',"error":' .. text, 1, true) end
