@@ -1,7 +1,8 @@
 """Read pydantic's models, and apply its constraints, such as those of ``PositiveInt``, outside a model."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from copy import copy
 from decimal import Decimal
 from functools import cache, partial
 from importlib.util import find_spec
@@ -11,7 +12,7 @@ import msgspec
 lazy from pydantic import TypeAdapter
 
 from taskmq._handlers.respelling import Shape, parts_by_key, respell, unknown_aliases
-from taskmq._utils.field_types import Member, walk
+from taskmq._utils.field_types import Member, is_pydantic_dataclass, walk
 
 _CONSTRAINT_MODULES = ("pydantic", "annotated_types")
 _PARSERS = frozenset(
@@ -45,7 +46,7 @@ def _reader_for(kind: Any) -> Callable[[bytes], Any]:
     validate: Callable[..., Any] = adapter_for(kind).validate_json
     members, shape = list(walk(kind, in_classes=True)), Shape(kind)
     aliases = {key: name for member in members for key, name in unknown_aliases(member.origin).items()}
-    if aliases:
+    if aliases or is_pydantic_dataclass(members[0].origin):  # taskmq writes a dataclass by the names of its fields
         validate = partial(validate, by_name=True)
     decimal_keys = {
         str(key)
@@ -93,8 +94,37 @@ def validator_for(member: Member) -> Callable[[Any], Any] | None:
         return None
     # The value already has its type, so pydantic needs to know only that of a scalar or collection.
     kind = member.origin if member.origin.__module__ in _SIMPLE_MODULES else Any
-    constrained_type: Any = Annotated[kind, *constraints]
-    return partial(_validate, TypeAdapter(constrained_type).validate_python)
+    adapter = _constrained_adapter(kind, constraints)
+    if adapter is None:
+        parts = (part for constraint in constraints for part in _parts_of(constraint))
+        adapter = _constrained_adapter(kind, [part for part in parts if _constrained_adapter(kind, [part])])
+    assert adapter is not None
+    return partial(_validate, adapter.validate_python)
+
+
+def _constrained_adapter(kind: Any, constraints: list[Any]) -> Any:
+    """Return the TypeAdapter of a type with these constraints, or None if one needs a model, as ``union_mode`` does."""
+    constrained_type: Any = Annotated[kind, *constraints] if constraints else kind
+    try:
+        return TypeAdapter(constrained_type)
+    except RuntimeError as error:  # pydantic 2.14 has no class for this error
+        if not str(error).startswith("Unable to apply constraint"):
+            raise
+        return None
+
+
+def _parts_of(constraint: Any) -> Iterator[Any]:
+    """Yield the single constraints that a ``Field(…)`` combines, or any other metadata unchanged."""
+    if type(constraint).__name__ == "FieldInfo":
+        for item in constraint.metadata:
+            yield from _parts_of(item)
+    elif type(constraint).__name__ == "_PydanticGeneralMetadata":
+        for name, value in vars(constraint).items():
+            part = copy(constraint)
+            part.__dict__ = {name: value}
+            yield part
+    else:
+        yield constraint
 
 
 def _validate(validate: Callable[[Any], Any], value: Any) -> Any:

@@ -7,7 +7,14 @@ from typing import Any, get_args
 
 import msgspec
 
-from taskmq._utils.field_types import extra_items_of, fields_by_key, is_record, members_of, with_arguments
+from taskmq._utils.field_types import (
+    extra_items_of,
+    fields_by_key,
+    is_pydantic_dataclass,
+    is_record,
+    members_of,
+    with_arguments,
+)
 
 _decode_exactly = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 _BOOLEANS = frozendict({0: False, 1: True, "f": False, "t": True})
@@ -47,6 +54,7 @@ def parts_by_key(annotation: Any, kind: Any) -> tuple[dict[int | str, Any], Any]
     fields = {key: with_arguments(hint, annotation) for key, (_, hint) in fields_by_key(kind).items()}
     for name, field in getattr(kind, "model_fields", {}).items():
         fields |= dict.fromkeys(accepted_keys(name, field), fields[name])
+    fields = {key: fields[name] for key, name in dataclass_aliases(kind).items()} | fields
     extra_items = extra_items_of(kind)
     return fields, extra_items and with_arguments(extra_items, annotation)
 
@@ -55,6 +63,12 @@ def accepted_keys(name: str, field: Any) -> list[str]:
     """Return the keys under which pydantic reads a model's field."""
     alias = field.validation_alias or name
     return [choice for choice in getattr(alias, "choices", [alias]) if isinstance(choice, str)]
+
+
+def dataclass_aliases(kind: Any) -> dict[int | str, str]:
+    """Return the keys under which a pydantic dataclass reads its fields, each with the name of its field."""
+    fields = kind.__pydantic_fields__.items() if is_pydantic_dataclass(kind) else ()
+    return {key: name for name, field in fields if name in fields_by_key(kind) for key in accepted_keys(name, field)}
 
 
 def unknown_aliases(kind: Any) -> dict[str, str]:
