@@ -1,4 +1,4 @@
-"""Plant each fault in a copy of the package, and check that the simulation or a named test finds it.
+"""Plant each fault in a copy of the package, and check that the test which it names finds it.
 
 python -m tests.system.planted_faults            all faults
 python -m tests.system.planted_faults redis      the faults whose names contain this text
@@ -16,9 +16,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import SimpleQueue
 
-from tests.system.planted_faults.faults import FAULTS, ROOT, PlantedFault
+from tests.system.planted_faults.faults import FAULTS, ROOT, PlantedFault, Seed
 
-FAILURE = re.compile(r"^FAILED: .*(--seeds \d+|--call \S+) -v\n  (\w+):|^FAILED \S+::(\w+)", re.MULTILINE)
+FAILED_TEST = re.compile(r"^FAILED \S+::(\S+)", re.MULTILINE)
+FAILED_SEED = re.compile(r"^FAILED: .*--seeds (\d+) -v\n  \w+: (?!the run has crashed)", re.MULTILINE)
+SEED_TEST = "tests/system/simulation/test_simulation.py::test_promises_hold_for_the_seeds_of_planted_faults"
 MAX_OUTPUT_LENGTH = 3000
 
 
@@ -30,24 +32,31 @@ def copy_project(folder: Path) -> Path:
 
 
 def find(fault: PlantedFault, project: Path) -> str | None:
-    """Return the promise or test that fails with this fault. Otherwise, print the check's output and return None.
+    """Return the test that fails with this fault. Otherwise, print the output of its tests and return None.
 
-    A check that exits with an error but names no failure has given no result, so it runs once more. The same applies
-    to a simulation that crashes, because it may do so without the fault too.
+    A simulation that crashes has found nothing, because it may do so without the fault too.
     """
-    for _ in range(2):
-        process = run_check(fault, project)
-        if (match := FAILURE.search(process.stdout)) and "the run has crashed" not in process.stdout:
-            return " ".join(group for group in match.groups() if group)
-        print(f"{shlex.join(fault.check)} named no failure and exited with {process.returncode}:")
-        print(process.stdout[-MAX_OUTPUT_LENGTH:], process.stderr[-MAX_OUTPUT_LENGTH:], sep="\n", flush=True)
-        if process.returncode == 0:
-            break
+    check = fault.check
+    selection = [f"{SEED_TEST}[{check.case_id}]"] if isinstance(check, Seed) else [check.path, "-k", check.selection]
+    output = run_with_fault(fault, project, "pytest", "-x", "-q", "-p", "no:cacheprovider", *selection)
+    if (match := FAILED_TEST.search(output)) and "the run has crashed" not in output:
+        return match[1].partition("@")[0]
+    print(output[-MAX_OUTPUT_LENGTH:], flush=True)
+    if isinstance(check, Seed):
+        number = search_seed(fault, check, project)
+        print(f"no seed up to 99 breaks {check.promise}" if number is None else f"give this fault seed={number}")
     return None
 
 
-def run_check(fault: PlantedFault, project: Path) -> subprocess.CompletedProcess[str]:
-    """Run a fault's check while the fault is planted in this copy of the project."""
+def search_seed(fault: PlantedFault, check: Seed, project: Path) -> int | None:
+    """Return the first seed that breaks the promise while the fault is planted."""
+    options = "--exit-first", "--store", check.store, "--promise", check.promise, "--seeds", "0-99", *check.options
+    match = FAILED_SEED.search(run_with_fault(fault, project, "tests.system.simulation", *options))
+    return None if match is None else int(match[1])
+
+
+def run_with_fault(fault: PlantedFault, project: Path, module: str, *arguments: str) -> str:
+    """Run a module while the fault is planted in this copy of the project, and return the output."""
     path = project / "taskmq" / fault.path
     source = path.read_text()
     environment = os.environ | {
@@ -57,8 +66,9 @@ def run_check(fault: PlantedFault, project: Path) -> subprocess.CompletedProcess
     }
     try:
         write_source(path, fault.plant(source))
-        command = [sys.executable, "-m", *fault.check]
-        return subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
+        command = [sys.executable, "-m", module, *arguments]
+        process = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
+        return process.stdout + process.stderr
     finally:
         write_source(path, source)
 

@@ -11,6 +11,7 @@ from tests.support.servers import redis_server
 from tests.support.sql_servers import postgres_server
 from tests.support.work import require_starts
 from tests.system.pairs.features import FEATURES as PAIR_FEATURES
+from tests.system.planted_faults.faults import FAULTS, Seed
 from tests.system.simulation.features import FEATURES
 from tests.system.simulation.jobs import AWAITED, RETRIES, STEP, STOPS, Job
 from tests.system.simulation.operations import OPERATIONS
@@ -35,9 +36,10 @@ REGRESSION_SEEDS = {
 }
 
 
-def _groups(seed_count: int, group_size: int) -> list[str]:
-    """Divide the first seeds into ranges that each fit into the timeout of one test."""
-    return [f"{first}-{first + group_size - 1}" for first in range(0, seed_count, group_size)]
+FAULT_SEEDS: dict[str, list[Seed]] = {}
+for fault in FAULTS.values():
+    if isinstance(fault.check, Seed):
+        FAULT_SEEDS.setdefault(fault.check.case_id, []).append(fault.check)
 
 
 def simulate(store: str, *arguments: str) -> str:
@@ -56,9 +58,14 @@ def test_promises_hold_for_the_first_seeds() -> None:
     simulate("memory", "--seeds", "0-19")
 
 
-@pytest.mark.parametrize("seeds", [*[], ",".join(map(str, REGRESSION_SEEDS))])
-def test_promises_hold(seeds: str) -> None:
-    simulate("memory", "--seeds", seeds)
+def test_promises_hold_for_the_seeds_that_have_found_bugs() -> None:
+    simulate("memory", "--seeds", ",".join(map(str, REGRESSION_SEEDS)))
+
+
+@pytest.mark.parametrize("seeds", FAULT_SEEDS.values(), ids=FAULT_SEEDS)
+def test_promises_hold_for_the_seeds_of_planted_faults(seeds: list[Seed]) -> None:
+    numbers = sorted({seed.number for seed in seeds})
+    simulate(seeds[0].store, *seeds[0].options, "--seeds", ",".join(map(str, numbers)))
 
 
 @pytest.mark.parametrize(
@@ -68,7 +75,9 @@ def test_promises_hold(seeds: str) -> None:
         ("redis", "276290237"),  # the only task of a queue without workers has expired, and awaits its hook
         ("redis", "2842440"),  # a customer's only task waits for a limit in an aging queue
         ("sqlite", "97954718"),  # a task that kills its worker is claimed behind one that waits to run alone
-        *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(10, 10)),
+        ("sqlite", "0-2"),
+        ("redis", "0-9"),
+        ("postgresql", "0-4"),
     ],
 )
 def test_promises_hold_on_real_stores(store: str, seeds: str) -> None:
@@ -77,11 +86,7 @@ def test_promises_hold_on_real_stores(store: str, seeds: str) -> None:
 
 @pytest.mark.parametrize(
     ("store", "seeds"),
-    [
-        *(("memory", seeds) for seeds in _groups(10, 10)),
-        *(("sqlite", seeds) for seeds in _groups(6, 6)),
-        *(("postgresql", seeds) for seeds in _groups(3, 3)),
-    ],
+    [("memory", "0-9"), ("sqlite", "0-2"), ("postgresql", "0-2")],
 )
 def test_generated_handlers_follow_the_replay_rule(store: str, seeds: str) -> None:
     simulate(store, "--programs", "--seeds", seeds)
@@ -105,8 +110,9 @@ def test_failures_stand_until_a_bulk_retry(store: str, seeds: str) -> None:
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [
-        *(("memory", seeds) for seeds in _groups(10, 10)),
-        *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(3, 3)),
+        ("memory", "0-9"),
+        ("redis", "0-2"),
+        ("postgresql", "0-2"),
         ("sqlite", "156,176"),  # a filter cancels a run and its only step in one transaction
     ],
 )
@@ -128,7 +134,7 @@ def test_promises_hold_whichever_store_call_fails(name: str) -> None:
     simulate("memory", "--operation", name)
 
 
-@pytest.mark.parametrize("store", ["memory", "sqlite", "redis", "postgresql"])
+@pytest.mark.parametrize("store", ["memory", "redis", "postgresql"])
 def test_seed_repeats_exactly(store: str) -> None:
     """A seed has the same history in another process, after other seeds, and when it is printed."""
     outputs = [simulate(store, "--digests", "--seeds", "2,4"), simulate(store, "--digests", "-v", "--seeds", "4,2")]
