@@ -12,6 +12,7 @@ from bench.features.nested_jobs import server_cpu_time
 from bench.support.common import alternate, duration, report
 from bench.support.stores import NAMES, each_store, new_url, settle_down
 from taskmq import App, Limit
+from taskmq._model.cost import RunCost
 from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.outcome import Ack
 
@@ -29,7 +30,7 @@ def cpu_time_per_task(store: str, app: App, limit: Limit | None) -> float:
     deliveries = app.store.claim(CLAIM).deliveries
     while deliveries:
         count += len(deliveries)
-        items = [Settlement(delivery, Ack(), 1000, cost=500) for delivery in deliveries]
+        items = [Settlement(delivery, Ack(), 1000, cost=RunCost.of(500)) for delivery in deliveries]
         deliveries = app.store.settle_and_claim(Settle(items=items), CLAIM)[1].deliveries
     assert count == TASKS
     return (time.process_time() + server_cpu_time(store) - began) / TASKS
@@ -39,7 +40,9 @@ def exhaust_customer(app: App, task_count: int) -> None:
     """Add a customer that has spent its budget and has this many waiting tasks."""
     task = app.ref("call", partition="exhausted")
     task.enqueue()
-    app.store.settle(Settle(items=[Settlement(app.store.claim(CLAIM).deliveries[0], Ack(), 1000, cost=10**9)]))
+    app.store.settle(
+        Settle(items=[Settlement(app.store.claim(CLAIM).deliveries[0], Ack(), 1000, cost=RunCost.of(10**9))])
+    )
     app.enqueue_many(task.message() for _ in range(task_count))
 
 

@@ -49,10 +49,10 @@ async def process(customer: int, document: int, text: Secret) -> list[None]:
 async def summarize(document: int, paragraph: int, text: Secret, max_tokens: int) -> None:
     response = await provider.get().post("/complete", json={"text": text, "max_tokens": max_tokens})
     if response.status_code == 429:
-        current().report_cost(0)
+        current().add_cost(0)
         raise Defer(float(response.headers["retry-after"]), limit=True)  # pauses every worker
     completion = response.raise_for_status().json()
-    current().report_cost(completion["tokens"])
+    current().add_cost(completion["tokens"])
     async with database.get().begin() as session:  # a repeated attempt replaces the row
         await session.merge(Summary(document_id=document, paragraph=paragraph, **completion))
 

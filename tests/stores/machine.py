@@ -15,6 +15,7 @@ import msgspec
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
+from taskmq._model.cost import RunCost
 from taskmq._model.debounce import for_store
 from taskmq._model.durations import Moment
 from taskmq._model.envelope import Envelope, encode
@@ -98,7 +99,7 @@ RULES = (
     encode_rules({}, {"u:3": label_of(Limit("u:3", budget=Budget(30, 5)))}),
 )
 """The limit rules of a namespace."""
-REPORTED_COSTS = (None, 1, None, 14, 0)
+REPORTED_COSTS = (None, RunCost.of(1), None, RunCost.of(14), RunCost.of(0))
 """The costs of the settlements in one call, by position."""
 DURATIONS = (40 * SECOND, None, 300_000, 3 * SECOND)
 """The durations of the settlements in one call, by position."""

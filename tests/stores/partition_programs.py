@@ -4,8 +4,10 @@ The programs in tests/stores/machine.py use all operations, so a queue rarely st
 which checks the stores' fast paths against the claim rule.
 """
 
+from datetime import datetime, timedelta, timezone
 from random import Random
 
+from taskmq._model.cost import RunCost
 from taskmq._model.durations import Moment
 from taskmq._model.envelope import Envelope, encode
 from taskmq._model.ids import new_id
@@ -19,7 +21,9 @@ from taskmq.testing.clock import FakeClock
 SECOND = 1_000_000
 LEASE = 100 * SECOND
 RATES: list[Rate | None] = [Rate(count=3, per=1, burst=2), Rate.window(4, 2), Rate.window(100, 60)]
-BUDGETS = [Budget(10, 2), Budget(40, 5), Budget(100, 86_400)]
+SINCE = datetime(2024, 1, 31, tzinfo=timezone(timedelta(hours=-5)))
+BUDGETS = [Budget(10, 2), Budget(40, 5), Budget(100, 86_400), Budget(60, "month"), Budget(30, 3, SINCE)]
+COSTS = [None, None, RunCost.of(0), RunCost.of(2), RunCost.of(25), RunCost(1, 1, 9, 1, -1)]
 Pair = tuple[Delivery, Delivery]
 
 
@@ -260,13 +264,14 @@ class BudgetProgram(CustomerProgram):
         self.kinds, self.customers = self.random.choice(["p", "cp", "ccp-"]), self.random.choice([1, 2, 4])
         self.provider_budget = self.random.choice([Budget(50, 2), Budget(10_000, 60)])
         self.rare = [self.cancel, self.pause, self.override, self.override, self.change_plan, self.reset, self.forget]
+        self.rare += [self.add_credit, self.add_credit]
         self.change_plan()
 
     def enqueue(self) -> None:
         random, messages = self.random, []
         for _ in range(random.choice([1, 2, 5])):
             form, customer = random.choice(self.kinds), Partition(f"c{random.randrange(self.customers)}")
-            cost = random.choice([None, 0, 4, 4, 30])
+            cost = random.choice([None, 0, 1, 4, 4, 30])
             messages.append(
                 Message(
                     id=new_id(),
@@ -291,7 +296,7 @@ class BudgetProgram(CustomerProgram):
         self.end(pairs, [self.random.choice(outcomes) for _ in pairs])
 
     def settlements(self, pairs: list[Pair], outcomes: list[Outcome], started_ago: int | None) -> list[Settle]:
-        items = [(*item, self.random.choice([None, None, 0, 2, 25])) for item in zip(pairs, outcomes, strict=True)]
+        items = [(*item, self.random.choice(COSTS)) for item in zip(pairs, outcomes, strict=True)]
         return [
             Settle(items=[Settlement(pair[side], outcome, started_ago, cost) for pair, outcome, cost in items])
             for side in (0, 1)
@@ -317,6 +322,10 @@ class BudgetProgram(CustomerProgram):
     def reset(self) -> None:
         customer = self._customer()
         assert self.both[0].reset_partition(*customer) == self.both[1].reset_partition(*customer)
+
+    def add_credit(self) -> None:
+        credit = *self._customer(), self.random.choice([-20, 5, 60]), f"payment {self.random.randrange(6)}"
+        assert self.both[0].add_credit(*credit) == self.both[1].add_credit(*credit)
 
     def forget(self) -> None:
         customer = self._customer()

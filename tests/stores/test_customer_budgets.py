@@ -1,15 +1,13 @@
 """The budget of a customer's plan, and what waiting costs under a plan (model.md §6), on every complete store."""
 
-import time
 from contextlib import closing
 
 import pytest
 
-from taskmq import App, Budget, ConfigError, InvalidArgument, Limit, QueueConfig
-from taskmq._operate.actions.customer_records import has_budgets
-from taskmq._stores.base import MAX_PAGE_SIZE, Claim, Settle, Settlement, WorkerInfo
+from taskmq import App, Budget, InvalidArgument, Limit, QueueConfig
+from taskmq._model.cost import RunCost
+from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq._stores.common.inheritance import finish_inheritance
-from taskmq._worker.services import old_workers
 from taskmq.outcome import Ack, Defer, Retry, Yield
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
@@ -36,7 +34,10 @@ class Service:
         return self.store.claim(Claim(queues=[queue], limit=limit, worker="w", runs=False)).deliveries
 
     def settle(self, deliveries, outcome=None, cost=None):
-        items = [Settlement(delivery, outcome or Ack(), 0, cost) for delivery in deliveries]
+        items = [
+            Settlement(delivery, outcome or Ack(), 0, None if cost is None else RunCost.of(cost))
+            for delivery in deliveries
+        ]
         assert all(self.store.settle(Settle(items=items)))
 
     def drain(self, cost=None):
@@ -75,7 +76,7 @@ def test_last_task_overdraws_and_a_raised_plan_releases_the_others(service, opti
     service.plan(partition_budget="2000/d")
     assert service.drain() == 1
     service.plan(partition_budget=None)
-    assert (service.drain(), service.spent("acme")) == (3, [])
+    assert (service.drain(), service.spent("acme")) == (3, [2100])
 
 
 def test_own_budget_applies_in_a_queue_without_a_plan_and_in_a_later_one(service):
@@ -118,12 +119,12 @@ def test_outcome_corrects_the_customer_and_the_key(service, estimate, outcome, c
     assert sum(info.spent for info in service.store.limits(["llm"])) == key_spent
 
 
-def test_expired_lease_keeps_the_charge(service):
+def test_expired_lease_releases_the_reservation(service):
     service.plan(partition_budget="1000/d")
     service.add("acme", 1, 400)
     service.claim()
     service.clock.advance(3600)
-    assert (service.drain(), service.spent("acme")) == (1, [800])
+    assert (service.drain(), service.spent("acme")) == (1, [400])
 
 
 def test_parked_task_has_spent_nothing(service):
@@ -188,57 +189,6 @@ def test_cost_is_compared_with_the_current_budget_of_its_key(service):
     service.app.limit("tokens").configure(budget="200/d")
     task.enqueue()
     assert service.drain() == 1
-
-
-def test_budget_is_rejected_while_a_worker_would_ignore_it(service):
-    service.plan(partition_budget="1000/d")
-    details = {"host": "h", "pid": 1, "queues": ["default"], "pool": "solo", "concurrency": 1, "started_at": 0}
-    service.store.heartbeat(WorkerInfo(id="old", version="2.0.0", **details), 60 * SECOND)
-    with pytest.raises(ConfigError, match=r"worker old on h runs taskmq 2\.0\.0, which ignores the budgets"):
-        service.app.customer("acme").configure(budget="1/d")
-    with pytest.raises(ConfigError, match="upgrade all workers"):
-        service.plan(partition_budget="2000/d")
-    assert [finding.level for finding in service.app.doctor() if "budgets" in finding.text] == ["error"]
-    assert service.app.customer("acme").configure(rate="1/s", budget=None) == ["default"]
-
-
-@pytest.mark.simulated
-def test_workers_and_doctor_report_an_old_worker_only_while_a_customer_has_a_budget(caplog):
-    details = {"host": "h", "pid": 1, "queues": ["mail"], "pool": "solo", "concurrency": 1, "started_at": 0}
-    old_worker = WorkerInfo(id="old", version="2.0.0", **details)
-    with App("memory://") as app:
-        app.task(name="call")(lambda: None)
-        app.enqueue_many(app.ref("send", queue="mail", partition=f"c{n}").message() for n in range(MAX_PAGE_SIZE))
-        app.store.heartbeat(old_worker, 3600 * SECOND)
-        with app.worker(queues=["default"]):
-            time.sleep(70)
-            assert "budgets" not in caplog.text
-            app.store.forget("old")
-            app.customer("last", queue="mail").configure(budget="1/d")
-            app.store.heartbeat(old_worker, 3600 * SECOND)
-            time.sleep(60)
-        assert [record.levelname for record in caplog.records if "ignores the budgets" in record.message] == ["ERROR"]
-        assert [finding.level for finding in app.doctor() if "budgets" in finding.text] == ["error"]
-
-
-@pytest.mark.simulated
-def test_slow_search_for_budgets_is_repeated_rarely(monkeypatch):
-    details = {"host": "h", "pid": 1, "queues": ["mail"], "pool": "solo", "concurrency": 1, "started_at": 0}
-    search_times = []
-
-    def search_slowly(store, queues):
-        search_times.append(time.monotonic())
-        time.sleep(0.3)
-        return has_budgets(store, queues)
-
-    monkeypatch.setattr(old_workers, "has_budgets", search_slowly)
-    with App("memory://") as app:
-        app.task(name="call")(lambda: None)
-        app.store.heartbeat(WorkerInfo(id="old", version="2.0.0", **details), 3600 * SECOND)
-        with app.worker(queues=["default"]):
-            time.sleep(560)
-    first_time, second_time = search_times
-    assert second_time - first_time > 299  # a thousand times as long as the search
 
 
 @pytest.mark.parametrize("budget", ["many", "0/d", "-5/d", "100/y", 100])

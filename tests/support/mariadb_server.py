@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from taskmq._stores.values.releases import PLANS_RELEASE
 from tests.support.guarded import GuardedProcess
 from tests.support.servers import skip_or_fail
 from tests.support.sql_servers import TIMEOUT, SqlServer
@@ -136,6 +137,7 @@ class MariadbServer(SqlServer):
             for (table,) in cursor.fetchall():
                 if table not in ("taskmq_schema", *truncated_tables):
                     cursor.execute(f"DELETE FROM {database}.{table}")
+            cursor.execute(f"DELETE FROM {database}.taskmq_schema WHERE version>={PLANS_RELEASE}")
             connection.commit()
             for table in truncated_tables:
                 cursor.execute(f"TRUNCATE TABLE {database}.{table}")

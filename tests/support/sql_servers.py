@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from taskmq._stores.values.releases import PLANS_RELEASE
 from tests.support.guarded import GuardedProcess
 from tests.support.servers import skip_or_fail
 
@@ -253,6 +254,7 @@ class PostgresServer(SqlServer):
             ).fetchall()
             for (name,) in names:
                 connection.execute(f"DELETE FROM {name}")
+            connection.execute(f"DELETE FROM taskmq_schema WHERE version>={PLANS_RELEASE}")
             connection.execute("SELECT setval('taskmq_seq', 1, false)")
 
     def numbers(self, count: int) -> str:

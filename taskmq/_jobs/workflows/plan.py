@@ -77,6 +77,8 @@ class Plan:
     raised_priorities: Mapping[str, int] = frozendict()
     """The default priority of each handler whose default was 0 in 0.1.0. Keys of that release still match."""
 
+    limit_bounds: Mapping[str, Limit] = frozendict()
+    """The setting ``App(limits=…)``."""
     customer: Partition | None = None
     """The customer of the running task, for a workflow that is started without the option ``partition``."""
     convert_earlier_rows: Callable[[Iterable[Message], Any], None] | None = None
@@ -150,7 +152,7 @@ class Plan:
         self, store: Store, workflow: str, root: Message, headers: Mapping[str, str], connection: Any
     ) -> Receipt:
         workflows_in(store)
-        require_budgets(store, self.limits())
+        require_budgets(store, self.limits(), self.limit_bounds)
         root_receipt: Receipt | None = None
         began = monotonic()
         pieces: Iterable[Start] = self._own_pieces(workflow, root, headers, is_atomic=connection is not None)

@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from taskmq._rules import budget
+from taskmq._model.cost import RunCost
+from taskmq._rules import budget, partition_budget
 from taskmq._rules.budget import Spending
 from taskmq._rules.key_line import KeyLine
 from taskmq._rules.key_usage import NEVER, KeyUsage
@@ -29,7 +30,10 @@ def small_tasks_overtake(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("budgets")
 def reported_cost_ignored(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, KeyUsage, "correct_cost", lambda original, key, limit, _, *times: original(key, limit, None, *times))
+    estimate = RunCost(key_estimates=1)
+    wrap(
+        patch, KeyUsage, "correct_cost", lambda original, key, limit, _, *times: original(key, limit, estimate, *times)
+    )
 
 
 @mutant("budgets")
@@ -63,6 +67,18 @@ def changed_weight_ignored(patch: pytest.MonkeyPatch) -> None:
         return original(store, queue, code, None, max_running)
 
     wrap(patch, MemoryStore, "change_partition", change)
+
+
+@mutant("plans")
+def reservation_is_never_released(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(partition_budget, "release", lambda *_: None)
+
+
+@mutant("plans")
+def monthly_usage_is_kept_for_a_day(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(
+        partition_budget, "kept_until", lambda customer: customer.spending.kept_until if customer.spending else 0
+    )
 
 
 @mutant("key_rates")

@@ -27,7 +27,7 @@ _FAMILIES = {
     "backlogs transfer narrow_reads",
     NO_GLOBAL_RULES: "gates queued rates limits key_rates key_turns parking partition_limits capabilities turns "
     "fairness crowds customers mixed_tasks shares partition_rates "
-    "budgets limit_control limit_rules customer_settings handler_pauses",
+    "budgets plans limit_control limit_rules customer_settings handler_pauses",
     NO_RUNS: "runs batches",
     f"a broker cannot replace a waiting task; {SUPPORTING_STORES}": "debounce replacing",
     f"one retention applies to all outcomes; {SUPPORTING_STORES}": "failed_retention",

@@ -56,6 +56,7 @@ LIMITATIONS: Mapping[str, str] = {
     "steps": _STEPS,
     "schedules": _TICKS,
     "budgets": _BUDGETS,
+    "plans": _BUDGETS,
     "key_rate_with_a_lower_count_gets_its_turn": _BUDGETS,
     "limit_control": _BUDGETS,
     "operator_s_partition_rate_applies_until_it_is_reset": _BUDGETS,

@@ -2,6 +2,7 @@
 
 from random import Random
 
+from taskmq._model.cost import RunCost
 from taskmq._model.queue import Limit
 from taskmq._stores.base import Settle, Settlement
 from taskmq.outcome import Ack, DeferLimit
@@ -16,7 +17,8 @@ def _cost(cost: int, n: int | None = None, rate: str | None = None) -> Limit:
 
 
 def _report(kit: Kit, name: str, cost: int | None, started_ago: float = 0) -> None:
-    assert kit.store.settle(Settle(items=[Settlement(kit.delivery(name), Ack(), us(started_ago), cost)])) == [True]
+    item = Settlement(kit.delivery(name), Ack(), us(started_ago), None if cost is None else RunCost.of(cost))
+    assert kit.store.settle(Settle(items=[item])) == [True]
 
 
 @needs("complete")

@@ -2,12 +2,13 @@
 
 from collections.abc import Mapping
 
+from taskmq._model.cost import RunCost
 from taskmq._model.envelope import Envelope, encode
 from taskmq._model.queue import Limit, Partition
-from taskmq._stores.base import Store
+from taskmq._stores.base import Settle, Settlement, Store
 from taskmq._stores.common.limit_rules import encode_rules, label_of
 from taskmq._stores.values.settings import StoredDefinitions
-from taskmq.outcome import WithLimit
+from taskmq.outcome import Ack, WithLimit
 from tests.stores.scenarios.kit import Kit, names, needs
 
 
@@ -138,3 +139,20 @@ def backlog_names_tasks_whose_messages_can_be_read(kit: Kit) -> None:
     assert [backlog.next_ids for backlog in info.backlogs] == [(kit.id("T2"), kit.id("T3"))]
     messages = _limit_store(kit).waiting_messages("q", [kit.id("T1"), kit.id("T2")])
     assert [(kit.name(message.id), message.limit) for message in messages] == [("T2", limit)]
+
+
+@needs("complete")
+def rule_gives_its_budget_to_every_task_of_the_key(kit: Kit) -> None:
+    """A task with only a cost gets the key's budget, and one without a cost waits while that is overdrawn (§8)."""
+    _define(kit, Limit("k", budget="100/m"))
+    kit.enqueue("T1", "T2", "T3", limit=Limit("k", cost=40))
+    assert kit.claim(9) == ["T1", "T2"]
+    assert kit.info("T3").limit == Limit("k", cost=40)
+    kit.enqueue("plain", handler="other", limit=Limit("k", 5))
+    assert kit.claim(9) == ["plain"]
+    assert kit.store.settle(Settle(items=[Settlement(kit.delivery("plain"), Ack(), 0, RunCost.of(70))])) == [True]
+    kit.enqueue("later", handler="other", limit=Limit("k", 5))
+    assert (kit.claim(9), kit.store.limits(["k"])[0].spent) == ([], 150)
+    kit.ack("T1", "T2")
+    kit.advance(61)
+    assert sorted(kit.work_off(n=9)) == ["T3", "later"]

@@ -51,6 +51,7 @@ FAMILIES = (
         "shares",
         "partition_rates",
         "budgets",
+        "plans",
         "limit_control",
         "limit_rules",
         "parking",

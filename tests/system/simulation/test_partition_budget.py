@@ -137,10 +137,10 @@ def _defer_first(task):
 
 
 @pytest.mark.parametrize(
-    ("function", "spent"),
-    [(_wait_first, 100), (_call_and_wait, 100), (_defer_first, 100), (_call_without_a_report, 600)],
+    ("function", "spent", "key_spent"),
+    [(_wait_first, 100, 100), (_call_and_wait, 100, 100), (_defer_first, 100, 700), (_call_without_a_report, 300, 600)],
 )
-def test_waiting_is_free(function, spent):
+def test_waiting_is_free(function, spent, key_spent):
     app = App("memory://", queues={"default": QueueConfig(partition_budget="1000/d", partition_rate="1/h")})
 
     @app.task(name="agent", partition="acme", limit=Limit("provider", budget="10000/d", cost=300))
@@ -149,7 +149,7 @@ def test_waiting_is_free(function, spent):
 
     with app, app.worker():
         agent.enqueue().result(timeout=60)
-        assert (app.customer("acme").info()[0].spent, app.limit("provider").info().spent) == (spent, spent)
+        assert (app.customer("acme").info()[0].spent, app.limit("provider").info().spent) == (spent, key_spent)
 
 
 def test_negative_cost_fails_the_task(app):

@@ -421,12 +421,28 @@ def test_budget_is_set_shown_and_removed(app):
     customer("configure", "acme", "--budget", "1000/d")
     app.ref("job", partition="acme", limit=Limit("llm", budget="9000/d", cost=1200)).enqueue()
     assert len(app.store.claim(Claim(queues=["default"], limit=1, worker="w")).deliveries) == 1
-    assert "own: max_running 4, budget 1000/d (1,200 spent)" in customer("show", "acme").stdout
+    assert "own: max_running 4, budget 1000/d (0 spent, 1,200 reserved)" in customer("show", "acme").stdout
     fields = json.loads(customer("show", "acme", "--queue", "default", "--json").stdout)
-    assert (fields["budget"], fields["spent"], fields["later_queues"]["budget"]) == ("1000/d", 1200, "1000/d")
+    assert (fields["budget"], fields["reserved"], fields["later_queues"]["budget"]) == ("1000/d", 1200, "1000/d")
     assert "'plenty'" in customer("configure", "acme", "--budget", "plenty", exit_code=2).output
     customer("configure", "acme", "--budget", "none")
     assert [info.budget for info in app.customer("acme").info()] == [None, None]
+
+
+@on_sqlite
+def test_monthly_plan_and_credit_are_set_and_shown(app):
+    since = "2024-01-31T09:30:00+01:00"
+    customer("configure", "acme", "--queue", "mail", "--budget", "1000/month", "--since", since)
+    for amount, key in (("5000", "payment"), ("5000", "payment"), ("-200", "refund")):
+        output = customer("add-credit", "acme", amount, "--queue", "mail", "--key", key).stdout
+    assert output == "customer acme has a credit of 4,800 in queue mail\n"
+    fields = json.loads(customer("show", "acme", "--queue", "mail", "--json").stdout)
+    assert (fields["budget"], fields["credit"], fields["remaining"]) == (f"1000/month since {since}", 4800, 5800)
+    assert fields["resets_at"].endswith("T08:30:00.000000Z")
+    assert "--budget" in customer("configure", "acme", "--weight", "2", "--since", since, exit_code=2).output
+    assert "time zone" in customer("configure", "acme", "--budget", "5/d", "--since", "2024-01-31", exit_code=2).output
+    result = CliRunner().invoke(cli, ["queue", "configure", "mail", "--partition-budget", "7/month", "--since", since])
+    assert f"partition_budget=7/month since {since}" in result.stdout
 
 
 @pytest.mark.parametrize("app", ["server"], indirect=True)

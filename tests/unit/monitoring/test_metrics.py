@@ -69,7 +69,8 @@ def test_metrics_count_attempts_and_task_states(scraped: str) -> None:
 
 
 def test_budgets_and_waits_are_exported_for_a_bounded_number_of_keys_and_customers(app: App) -> None:
-    app.queue("default").configure(partition_budget="100/d")
+    app.queue("default").configure(partition_budget="100/month")
+    app.customer("a", queue="default").add_credit(30, key="payment")
     provider = Limit("provider", budget="1000/d", cost=450)
     app.enqueue_many(app.ref("call", partition=name, limit=provider).message() for name in ("a", "a", "b", "c"))
     assert len(app.store.claim(Claim(queues=["default"], limit=4, worker="w")).deliveries) == 2
@@ -77,7 +78,9 @@ def test_budgets_and_waits_are_exported_for_a_bounded_number_of_keys_and_custome
     text = Dashboard(app, access=lambda request: None).metrics().body.decode()
     key, customer = '{key="provider"}', '{customer="a",queue="default"}'
     assert [value(text, f"taskmq_limit_{name}{key}") for name in ("budget", "spent", "waiting_tasks")] == [1000, 900, 1]
-    assert [value(text, f"taskmq_customer_{name}{customer}") for name in ("budget", "spent")] == [100, 450]
+    names = ("budget", "spent", "reserved", "credit", "remaining")
+    assert [value(text, f"taskmq_customer_{name}{customer}") for name in names] == [100, 0, 450, 30, 130]
+    assert value(text, f"taskmq_customer_reset_timestamp_seconds{customer}") % 86_400 == 0
     assert value(text, f"taskmq_customer_oldest_seconds{customer}") > 0
     assert text.count("taskmq_limit_waiting_tasks{") == text.count("taskmq_customer_oldest_seconds{") == 100
 

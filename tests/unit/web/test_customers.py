@@ -75,7 +75,9 @@ def test_a_partition_at_its_maximum_can_be_given_a_higher_one(app):
 def test_customer_s_budget_is_shown_and_raised(app, page_url):
     app.queue("default").configure(partition_budget="100/h")
     enqueue(app, limit=Limit("llm", budget="1000/h", cost=60))
-    assert len(claim(app)) == 2
+    deliveries = app.store.claim(Claim(queues=["default"], limit=9, worker="w")).deliveries
+    assert_both_pages_say(app, "has 100 left, and its running tasks have reserved 120")
+    app.store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries]))
     assert_both_pages_say(app, "has spent 120 of its budget")
     with opened(app) as visitor:
         form = dict(forms(visitor.get(page_url)))["/do/configure_partition"]

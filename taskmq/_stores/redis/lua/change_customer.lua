@@ -15,7 +15,10 @@ if concat(fields) ~= '' then write('ZADD', key, '0', code .. '\0' .. concat(fiel
 if budget ~= '=' then
   local stored_budget = redis.call('ZRANGEBYLEX', key, '[' .. code .. '\1', '(' .. code .. '\2')[1]
   if stored_budget then write('ZREM', key, stored_budget) end
-  if budget ~= '' then write('ZADD', key, '0', code .. '\1\0' .. budget) end
+  local sliding_budget, fixed_budget = partition_settings.split_budget(budget)
+  local fixed_key = shared_prefix .. 'fixedbudgets'
+  if budget ~= '' then write('ZADD', key, '0', code .. '\1\0' .. sliding_budget) end
+  if fixed_budget then write('HSET', fixed_key, code, fixed_budget) else write('HDEL', fixed_key, code) end
 end
 send()
 return 1

@@ -143,9 +143,7 @@ for i = first_queue, mode == 'change' and first_queue or #ARGV, 2 do
     end
     begin_rollout(queue, new.plan or NONE)
     change_turns(queue, new)
-    -- budgetconf:<q> is a copy of settings that have a budget, because version 2 rewrites conf:<q> without the budget.
-    local copy_key = queue_key('budgetconf', queue.name)
-    if new.plan and new.plan.budget then write('SET', copy_key, conf) else write('DEL', copy_key) end
+    write('DEL', queue_key('budgetconf', queue.name)) -- a worker of 3.0 would restore a removed budget from its copy
   end
   if conf then write('SET', queue_key('conf', queue.name), conf) end
   wake(queue.name, math.huge) -- wake all waiters

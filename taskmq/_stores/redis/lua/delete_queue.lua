@@ -49,7 +49,7 @@ local structures = {
   'conf', 'state', 'served', 'specs', 'flows', 'counts', 'delayed', 'retries', 'inplace', 'blocks', 'leases',
   'expiring', 'done', 'dead', 'keys', 'owing', 'opening', 'returning', 'resuming', 'wake', 'clocks', 'overrides',
   'deaths', 'details', 'aside', 'rollout', 'planned', 'duelines', 'dueorders', 'dueturns', 'inherited', 'reports',
-  'spending', 'failures', 'budgetconf'
+  'spending', 'failures', 'budgetconf', 'accounts', 'credits', 'fixed'
 }
 for i = 1, #structures do write('DEL', queue_key(structures[i], name)) end
 for spec = 1, #queue.specs do write('DEL', queue_key('turns:' .. spec, name), queue_key('line:' .. spec, name)) end

@@ -46,11 +46,14 @@ elseif action == 'reset' then
     done = 0
   end
 elseif action == 'forget' then
+  write('ZREMRANGEBYLEX', queue_key('credits', queue_name), '[' .. code .. '\0', '(' .. code .. '\1')
+  limits.partition_budget.forget(queue, partition)
   if partition.exists then
     partition.rate_usage = nil
-    limits.partition_budget.clear_spending(partition)
     partition_settings.end_idle_block(queue, partition)
     update_eligibility(queue, partition)
+  else -- a process of 3.0 may have left its account
+    limits.partition_budget.save(queue, partition)
   end
 elseif action == 'release' then
   if partition.exists and partition.held_by then

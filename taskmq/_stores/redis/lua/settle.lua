@@ -16,7 +16,8 @@
 --          x  dead             reason, error, traceback
 --          X  dead, and the worker has a `dead` hook: the arguments of x
 --          w  wait for steps   workflow, new body
---          c  no deliveries    "index cost,claimed_at,pause " for each delivery of the call with a limit key or a cost
+--          c  no deliveries    "index cost,claimed_at,pause " for each delivery of the call with a limit key or a cost.
+--                              `cost` has the five numbers of a RunCost
 --          u  no deliveries    "index claimed_at,uncalled " for each delivery of the call that may return tokens: its
 --                              own if `uncalled` is 1, and those of the rest of its run
 --        last, optionally: "t", and "index ran_for " for each delivery whose duration is known
@@ -130,11 +131,8 @@ local function record_usage(queue, task, partition, outcome, argument, correctio
   elseif not (outcome.returns_task or (is_deferred and is_uncalled)) then
     limits.partition_rate.remove_deferral(partition, task.seq)
   end
-  local cost, claimed_at = match(partition.budget and correction or '', '^(%d*),(%d+),')
-  if cost == '' and (outcome.action == 'retry' or outcome.action == 'fail') then cost = '0' end
-  if cost and cost ~= '' then
-    limits.partition_budget.correct(queue, partition, task, cost + 0, claimed_at + 0)
-    partition_settings.end_idle_block(queue, partition)
+  if correction and partition.is_metered then
+    limits.partition_budget.charge(queue, partition, select(2, limits.partition_budget.amounts(task, correction)))
   end
   touch(queue, partition)
 end
@@ -150,7 +148,7 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
   local claimed_at, uncalled
   if claim then claimed_at, uncalled = match(claim, '^(-?%d+),(%d)$') end
   if uncalled == '1' then return_tokens(queue, task, partition, tonumber(claimed_at)) end
-  if partition.rate or partition.rate_usage or partition.budget then
+  if partition.rate or partition.rate_usage or partition.is_metered then
     record_usage(queue, task, partition, outcome, ARGV[position], correction, uncalled == '1')
   end
   local blocked_until = task.numbers.lent and customer_blocked_until(outcome, ARGV[position])
@@ -161,8 +159,8 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
   local awaited = outcome.suspends and ARGV[position + 1]
   if ago ~= '' then task.started_at = now - ago end
   if correction and task.texts.limit then
-    local cost, claimed_at, pause = match(correction, '^(%d*),(%d+),(%d+)$')
-    limits.correct(task, tonumber(cost), tonumber(claimed_at), tonumber(ago))
+    local claimed_at, pause = match(correction, ',(%d+),(%d+)$')
+    limits.correct(task, (limits.partition_budget.amounts(task, correction)), tonumber(claimed_at), tonumber(ago))
     if pause ~= '0' then limits.pause(task.texts.limit, now + pause) end
   end
   local acked = action == 'ack'

@@ -16,8 +16,9 @@
 -- @include task             tasks as tables
 -- @include key_usage        how much of a limit key is in use
 -- @include partition_rate   the rate of a partition
+-- @include fixed_periods    the months and other fixed periods of a budget
 -- @include partition_budget
---                           the budget of a partition
+--                           the budget, the usage and the credit of a customer
 -- @include limit_rules      the current limit of a task
 -- @include key_line         which waiting task gets a key's room
 -- @include limits           storing limit keys and their parked tasks

@@ -26,6 +26,12 @@ function budget.parse(text)
   return spending, tonumber(paused_until)
 end
 
+-- Drop the charges that no longer count, after the period has become shorter.
+function budget.prune(spending)
+  local charges = spending.charges
+  while charges[1] and charges[1].at + span(spending.period) <= now do table.remove(charges, 1) end
+end
+
 -- Return the time from which a spending no longer matters.
 function budget.kept_until(spending)
   return spending.charges[1] and spending.charges[#spending.charges].at + span(spending.period) or 0

@@ -31,6 +31,7 @@ function customers.take_back(queue, task, blocked_until)
   local customer = get_partition(queue, task.texts.customer)
   set(task, 'lent', nil)
   customer.running = max(0, customer.running - 1)
+  partition_settings.end_run(queue, customer, task)
   if blocked_until then block(queue, customer, blocked_until, task.seq) end
   if customer.exists then update_eligibility(queue, customer) end
 end

@@ -11,6 +11,7 @@
 --                n  the `rationed_until` of `rate_usage`
 --                f  "until seqs": the `deferred_until` of `rate_usage`, and its `deferred` seqs, each with a comma
 --                w  "size,period starts,last": one of the windows of `rate_usage`
+--                c  it `keeps_usage` (partition_budget.lua)
 --                q  "0 running": the number of running unpartitioned tasks; t  the queue's `at_rate_until`. Both
 --                   exist only for the code "", in a queue that shares time
 --
@@ -61,6 +62,8 @@ function details.load(queue, partition, text)
       local size, period = match(first, '(%d+),(%d+)')
       local starts, last = match(second, '(%d+),(%d+)')
       partition.rate_usage.windows[first] = {size = size + 0, period = period + 0, starts = starts + 0, last = last + 0}
+    elseif letter == 'c' then
+      partition.keeps_usage = true
     elseif letter == 'q' then
       partition.running = second + 0
     elseif letter == 't' then
@@ -102,6 +105,7 @@ function details.text(partition)
       text = text .. '\tw' .. name .. format(' %d,%d', window.starts, window.last)
     end
   end
+  if partition.keeps_usage then text = text .. '\tc' end
   if partition.plain and partition.running then text = text .. format('\tq0 %d', partition.running) end
   if partition.at_rate_until then text = text .. format('\tt%d', partition.at_rate_until) end
   return text
@@ -110,7 +114,7 @@ end
 -- Write the details of a partition if they have changed. Returns whether it has any.
 function details.save(queue, partition)
   if not (partition.stored_details or partition.places or partition.granted or partition.durations or partition.rate
-    or partition.declared)
+    or partition.declared or partition.keeps_usage)
   then
     return false
   end

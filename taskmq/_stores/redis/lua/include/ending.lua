@@ -383,6 +383,7 @@ local function release(queue, task, partition)
   queue.started = queue.started - 1
   if not partition.plain then
     ordered.drop_running(partition, ready_member(task))
+    partition_settings.end_run(queue, partition, task)
     touch(queue, partition)
   end
   if queue.max_running then wake(queue.name, 1) end
@@ -434,12 +435,24 @@ local function count_expiry(queue, task, partition, guessed)
   end
 end
 
+-- Charge the cost that a run has stored before its lease expired.
+local function charge_lost_run(queue, task)
+  local customer, budget = get_partition(queue, partition_code(task)), limits.budget_of(task)
+  local cost = (customer.is_metered or budget) and limits.partition_budget.stored_cost(task)
+  if not cost then return end
+  local key_amount, customer_amount = limits.partition_budget.amounts(task, cost)
+  if budget then limits.charge_lost_run(task, budget, key_amount) end
+  if customer.is_metered then limits.partition_budget.charge(queue, customer, customer_amount) end
+end
+
 -- Reap a task whose lease has expired. In an ordered partition, the rest of its run returns too: expired leases are
 -- counted, and the other tasks are handed back. Of a long run, one call returns only the last tasks, and the partition
 -- waits until all are back. Returns whether this task was among them.
 local function lose(queue, task, guessed)
   time_share.record_duration(queue, task, nil)
   limits.partition_rate.remove_deferral(get_partition(queue, partition_code(task)), task.seq)
+  local charged_task = task.numbers.lent and task -- its customer pays before the task returns to its order
+  if charged_task then charge_lost_run(queue, task) end
   customers.take_back(queue, task)
   local partition, ids, includes_task = get_partition(queue, partition_code(task)), {task.id}, true
   if partition.ordered then
@@ -462,6 +475,7 @@ local function lose(queue, task, guessed)
   for i = first, #ids do
     local run_task = load_task(ids[i])
     if run_task.state == 'R' then
+      if run_task ~= charged_task then charge_lost_run(queue, run_task) end
       count_expiry(queue, run_task, partition, guessed[run_task.id] or lease_member.starts_together(run_task.claim))
     end
   end

@@ -108,6 +108,7 @@ local function clear_details(partition)
   partition.durations = false
   partition.rate = false
   partition.rate_usage = false
+  partition.keeps_usage = false
 end
 
 -- Fill a partition from its state string. Returns whether it is in the serving order, or nil if it needs the general
@@ -130,7 +131,9 @@ local function parse_state(queue, partition, state_text, details_text)
   end
   local has_details = partition.declared or (byte(tag) == 48 and tag ~= '0') -- '0'
   if has_details then details.load(queue, partition, details_text) end
-  if has_details and (partition.declared and partition.declared.budget or (partition.rate_usage or NONE).deferred) then
+  if has_details and (partition.declared and partition.declared.budget or partition.keeps_usage
+    or (partition.rate_usage or NONE).deferred)
+  then
     return nil
   end
   if queue.state.limited and (partition.granted or partition.aside > 0) then return nil end

@@ -17,11 +17,12 @@
 --     unknown_setting         the queue has a setting that _rules/fast_paths.py does not list
 --     something_due           something in the queue is due
 --     busy_key                a limit key is full, has waiting tasks, a rate, a budget or a pause, or there are rules
---     rated_limit             a task's limit has a rate or a budget
+--     rated_limit             a task's limit has a rate, a budget or a cost
 --     parked_task             a partition has a parked task, or one that has returned from its key
 --     aging_with_partitions   partitions in an aging queue
 --     special_partition       a partition is paused or held
 --     own_budget              an operator has given a customer a budget
+--     kept_usage              a customer without a budget has a credit or earlier charges
 --     deferred_under_rate     a customer with a rate has a deferred task
 --     special_customer        a customer is paused or held
 --     mixed_order             an order has tasks with a customer and others without

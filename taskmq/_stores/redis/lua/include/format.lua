@@ -444,6 +444,7 @@ pattern.GENERAL = '\n{"general":' -- the JSON begins with the mark of _rules/fas
 pattern.SHARE = '"share":"(%a+)"' -- in the JSON
 pattern.PLAN = '"plan":"(%d*);([%d,]*)"' -- in the JSON: max_running and rate of each parallel partition
 pattern.PLAN_BUDGET = '"partition_budget":"([%d,]+)"'
+pattern.PLAN_FIXED_BUDGET = '"partition_fixed_budget":"([%d,%-]+)"'
 pattern.CONFIGURED = '\n.'
 pattern.SERVICE = '^([^,]*),(%d*),(%d*)$'
 pattern.SERVED_AND_REST = '^([^,]*)(.*)$'

@@ -19,8 +19,7 @@
 --   at               how many entries were picked or parked
 --   exempt_count     how many of its picks take no token, because they were deferred or only conclude their steps
 --   tokens           replaces `room` as the limit of its rate if it has deferred tasks, which take no token
---   budget_left      what remained of its budget before this claim, if it has one
---   cost             the total cost of its picks, if it has a budget
+--   allowance        how much its further picks may reserve, if it has a budget
 --
 -- @export PARK deliver plans queue_candidate start_task write_back
 
@@ -84,15 +83,13 @@ local function full(candidate, member)
   return texts ~= nil and not limits.may_start(candidate.q, member, numbers, texts)
 end
 
+-- Take a slot of a task's limit, if it has one. Returns the task's estimate, if its customer has a budget.
 local function take_slot(candidate, view, member)
   if not has_limit(candidate.q, spec_in(member)) then return end
   local numbers, texts = numbers_and_texts(id_in(member))
   if not texts then return end -- its record was deleted
   limits.start(candidate.q, member, numbers, texts)
-  if view.budget_left and texts.terms then
-    view.cost = view.cost + (numbers.slots or 0)
-    if view.cost >= view.budget_left then view.room = 0 end
-  end
+  return view.allowance and limits.partition_budget.estimate_of(candidate.q, numbers, texts)
 end
 
 -- Add a partition to the heap if this claim may take its next task.
@@ -147,9 +144,9 @@ local function new_view(candidate, partition, read)
     view.parking_room = limits.partition_rate.parking_tokens(partition)
   end
   if partition.budget then
-    view.budget_left, view.cost = limits.partition_budget.left(candidate.q, partition), 0
-    -- a producer of version 2.0 has ended its block
-    if view.budget_left <= 0 then view.room, view.is_stalled, parked_now = 0, true, parked_now + 1 end
+    view.allowance = limits.partition_budget.allowance(candidate.q, partition)
+    -- a producer of 3.0, which knows no reservations, has ended its block
+    if view.allowance <= 0 then view.room, view.is_stalled, parked_now = 0, true, parked_now + 1 end
   end
   if candidate.q.limited and details.of(candidate.q, partition).granted then
     view.read, view.forget_granted = granted_tasks.reorder(candidate.q, partition, read, candidate.runs)
@@ -264,7 +261,11 @@ local function take_next(candidate, view)
   elseif view.tokens then
     view.tokens = view.tokens - 1
   end
-  if candidate.gated then take_slot(candidate, view, member) end
+  local estimate = candidate.gated and take_slot(candidate, view, member)
+  if view.allowance then
+    view.allowance = view.allowance - (estimate or limits.partition_budget.default_reservation(candidate.q, view.f))
+    if view.allowance <= 0 then view.room = 0 end
+  end
   return member
 end
 
@@ -333,6 +334,7 @@ local groups -- the number of runs in this claim
 local function start_task(queue, task, partition, score, worker, claim, lease_until, member)
   leave(queue, task, partition)
   if not partition.plain then
+    if partition.is_metered then limits.partition_budget.reserve(queue, partition, task) end
     ordered.add_running(partition, score, member or ready_member(task))
     touch(queue, partition)
   end
@@ -418,7 +420,6 @@ local function write_back(candidate)
       if partition.rate then
         limits.partition_rate.count_claim(partition, view.taken - (view.exempt_count or 0), view.at - view.taken)
       end
-      if partition.budget then limits.partition_budget.charge(queue, partition, view.cost) end
       if view.is_stalled and view.parking_room == 0 then
         block(queue, partition, limits.partition_rate.parking_opens_at(partition), Clocks.IDLE_BLOCK)
       end

@@ -2,9 +2,9 @@
 -- sql/operations/customer_settings.py is the reference.
 --
 -- customers      ZSET of "code\0paused;weight;max_running;rate", all with the score 0. A setting is "" unless it is
---                set, and "0" for no maximum or no rate. A budget, or "0", is a second member, "code\1\0budget":
---                version 2.0 then keeps it when it changes the first one, and fails when it would copy it. In a
---                cluster, the key has its own slot
+--                set, and "0" for no maximum or no rate. A sliding budget, or "0", is a second member,
+--                "code\1\0budget". In a cluster, the key has its own slot
+-- fixedbudgets   HASH code → a budget with a fixed period, in the same slot. It counts while that member has "0"
 -- inherited:<q>  "done", or "time code" with the start of the copy and its last member up to the \0. It counts only
 --                while served:<q> exists, because release 1.5 deletes a queue without this key
 --
@@ -39,6 +39,7 @@ end
 local function apply_record(queue, code, record)
   local _, paused, weight, max_running, rate = match(record, inheritance.RECORD)
   local budget = match(record, '\1%z(.*)')
+  if budget == '0' and not slot_name then budget = redis.call('HGET', key_prefix .. 'fixedbudgets', code) or budget end
   local partition = partition_or_new(queue, code)
   local overridden = partition.declared or NONE
   partition_settings.override(queue, partition, not overridden.weight and tonumber(weight or ''),

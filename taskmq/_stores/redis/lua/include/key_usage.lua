@@ -2,11 +2,12 @@
 --
 -- A key has the fields running, booked (the time until which its tokens are taken), windows (by "size,period") and
 -- spending (budget.lua). limits.lua reads and writes them. The *terms* of a limit have these fields:
---   label   n, or the string of limit_encoding.py if the limit has a rate or a budget
+--   label   n, or the string of limit_encoding.py if the limit has a rate, a budget or a cost
 --   n       the number of slots, or nil
 --   rate    nil, or {burst, interval}, where `interval` is the microseconds per token. A sliding window adds `period`,
 --           the `name` of its window, and the `legacy_name` under which version 1.0.0 has stored that
 --   budget  nil, or {amount, period}
+--   has_cost  whether the task stores a cost in place of n
 
 limits.usage = {NOW = 0, NEVER = 2 ^ 52}
 local usage = limits.usage
@@ -37,7 +38,8 @@ function usage.terms(encoded)
   return remember_terms(encoded, {
     label = encoded, n = tonumber(n) > 0 and tonumber(n) or nil,
     rate = tonumber(count) > 0 and parse_rate(tonumber(count), tonumber(per), tonumber(burst)) or nil,
-    budget = amount ~= '' and {amount = tonumber(amount), period = milliseconds * 1000} or nil
+    has_cost = amount ~= '',
+    budget = (tonumber(amount) or 0) > 0 and {amount = tonumber(amount), period = milliseconds * 1000} or nil
   })
 end
 

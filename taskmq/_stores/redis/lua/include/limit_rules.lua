@@ -28,7 +28,7 @@ function rules.current(text, key_name, copy)
   local bounds = bounds_of(text, key_name)
   local current = {
     label = copy.label, n = bounds.n or terms.n, rate = bounds.rate or terms.rate,
-    budget = copy.budget and (bounds.budget or terms.budget)
+    budget = bounds.budget or (copy.has_cost and terms.budget or nil)
   }
   return (current.n or current.rate or current.budget) and current or copy
 end

@@ -145,7 +145,7 @@ local function parse_lists(key, text, is_rated)
     list.indexed_rank = owed ~= '0' and zscore(index_of(list, DUE_INDEXES), index_member(list))
     list.due_rank = waiter and list.indexed_rank or line.UNRANKED
     list.may_have_timer = is_rated or key.has_budget_key or list.terms.rate ~= nil or not waiter
-      or waiter.deferred_until > 0
+      or list.terms.budget ~= nil or waiter.deferred_until > 0
     key.lists[list.name], key.waiters[list.name] = list, waiter or line.new_waiter(list)
   end
 end
@@ -328,7 +328,7 @@ local function in_line(queue, member, numbers, texts)
   local list = list_of(key, queue.name, spec_in(member), texts.terms or numbers.slots)
   return key, list, {
     member = member, lane = code_of(numbers, texts), seq = decode_eight(member, 2), tag = 0,
-    priority = queue.aging > 0 and 0 or tonumber(priority_in(member)), cost = list.copy.budget and numbers.slots or 0
+    priority = queue.aging > 0 and 0 or tonumber(priority_in(member)), cost = list.copy.has_cost and numbers.slots or 0
   }
 end
 
@@ -373,12 +373,28 @@ function limits.finish_claim(task_count, free)
   return has_more
 end
 
--- Replace the charge of a finished attempt, before its slot is released. `cost` and `started_ago` may be nil.
+-- Return the cost of a task's limit, or 0.
+function limits.estimate_of(task)
+  return task.texts.terms and usage.terms(task.texts.terms).has_cost and task.numbers.slots or 0
+end
+
+-- Return the current budget of a task's limit, or nil.
+function limits.budget_of(task)
+  if not task.texts.limit then return nil end
+  return current_terms(load_key(task.texts.limit), usage.terms(task.texts.terms or task.numbers.slots)).budget
+end
+
+-- Replace the charge of a finished attempt, before its slot is released. `started_ago` may be nil.
 function limits.correct(task, cost, claimed_at, started_ago)
-  local budget = task.texts.terms and current_terms(load_key(task.texts.limit), usage.terms(task.texts.terms)).budget
+  local budget = limits.budget_of(task)
   if not budget then return end
-  local estimate, started_at = task.numbers.slots or 0, started_ago and max(claimed_at, now - started_ago) or claimed_at
-  limits.budget.correct(load_key(task.texts.limit).spending, budget, estimate, cost or estimate, claimed_at, started_at)
+  local started_at = started_ago and max(claimed_at, now - started_ago) or claimed_at
+  limits.budget.correct(load_key(task.texts.limit).spending, budget, limits.estimate_of(task), cost, claimed_at, started_at)
+end
+
+-- Charge the part of a crashed run's cost that exceeds the estimate, before its slot is released.
+function limits.charge_lost_run(task, budget, cost)
+  limits.budget.charge(load_key(task.texts.limit).spending, budget, max(0, cost - limits.estimate_of(task)), now)
 end
 
 -- Return the token of a task whose handler was not called, before its slot is released.

@@ -19,7 +19,8 @@
 --                           running, run   the number of running tasks and, if ordered, their members in order
 -- overrides:<q>           HASH code → the settings that the tasks have declared (format.lua), only for a partition
 --                         that an operator has configured. This is a partition's `declared`. The field code\0 has the
---                         operator's budget, or "0" for none
+--                         operator's sliding budget, or "0" for none
+-- fixed:<q>               HASH code → the operator's budget with a fixed period. It counts while that field is "0"
 -- heads:<len>:<q>:<code>  ZSET of an ordered partition's parked tasks, with their ready-list scores
 -- blocks:<q>              ZSET of blocked partitions (blocked_seq and code), by the end of the block
 --
@@ -88,7 +89,6 @@ local function forget(partition)
     partition.parked_score, partition.tag_priority = nil, nil, false, nil, nil, nil, nil
   partition.has_customers, partition.places, partition.granted, partition.durations = nil, nil, nil, nil
   partition.rate, partition.rate_usage = nil, nil
-  if partition.budget then limits.partition_budget.clear_spending(partition) end
 end
 
 -- Return the partition for a code. Its `exists` field may be false.
@@ -211,8 +211,16 @@ local function enforce_rate(queue, partition)
   end
 end
 
--- Block a partition that has ready tasks and no budget left.
+-- Release the reservation of a customer's task that no longer counts as running.
+function partition_settings.end_run(queue, partition, task)
+  if not (partition.is_metered or partition.keeps_usage) then return end
+  limits.partition_budget.release(queue, partition, task)
+  partition_settings.end_idle_block(queue, partition)
+end
+
+-- Block a partition that has ready tasks and may not start one.
 local function enforce_budget(queue, partition)
+  limits.partition_budget.follow_period(queue, partition)
   if not has_ready_tasks(queue, partition) then return partition_settings.end_idle_block(queue, partition) end
   local opens_at = not partition.blocked_until and limits.partition_budget.opens_at(queue, partition)
   if opens_at then block(queue, partition, opens_at, Clocks.IDLE_BLOCK) end
@@ -295,8 +303,11 @@ function update_eligibility(queue, partition)
     and not partition.declared and not has_ready_tasks(queue, partition)
   then
     local kept_until = limits.partition_rate.kept_until(partition)
-    if partition.budget then kept_until = max(kept_until, limits.partition_budget.kept_until(queue, partition)) end
+    local has_usage = partition.is_metered or partition.keeps_usage
+    if has_usage and limits.partition_budget.has_credit(queue, partition) then return end
+    if has_usage then kept_until = max(kept_until, limits.partition_budget.kept_until(queue, partition)) end
     if kept_until > now then return block(queue, partition, kept_until, Clocks.IDLE_BLOCK) end
+    if has_usage then limits.partition_budget.forget(queue, partition) end
     forget(partition)
     queue.flows, queue.dirty = queue.flows - 1, true
   end
@@ -326,10 +337,10 @@ local function sync(queue)
     end
     partition.turn_set, partition.turn_member, partition.turn_score = set, member, score
     local has_details = details.save(queue, partition)
-    if partition.is_spending_changed then limits.partition_budget.save(queue, partition) end
+    if partition.account then limits.partition_budget.save(queue, partition) end
     local needs_state = partition.exists and (not partition.live or partition.running > 0 or partition.aside > 0
       or partition.weight ~= 1 or partition.max_running or partition.parked or partition.declared
-      or partition.has_customers or has_details or partition.budget)
+      or partition.has_customers or has_details or partition.is_metered)
     queue.texts = queue.texts or {}
     if needs_state then
       tag_of(queue, partition)
@@ -346,7 +357,8 @@ end
 function partition_settings.read_declared(queue, code)
   local texts = redis.call('HMGET', queue_key('overrides', queue.name), code, code .. '\0')
   local weight, max_running = match(texts[1] or ',', pattern.DECLARED)
-  return {weight = tonumber(weight), max_running = tonumber(max_running), budget = texts[2] or nil}
+  local budget = texts[2] == '0' and redis.call('HGET', queue_key('fixed', queue.name), code) or texts[2]
+  return {weight = tonumber(weight), max_running = tonumber(max_running), budget = budget or nil}
 end
 
 local function save_declared(queue, partition)
@@ -392,7 +404,13 @@ end
 -- Copy a setting of the queue's plan into a parallel partition, or remove the setting if the plan lacks it.
 function partition_settings.follow_plan(queue, partition, name)
   if name ~= 'budget' then return declare_setting(queue, partition, name, (queue.plan or NONE)[name]) end
-  if not partition.budget then limits.partition_budget.clear_spending(partition) end
+  if not (partition.is_metered or partition.ordered) then limits.partition_budget.keep_usage(queue, partition) end
+end
+
+-- Return the two stored forms of an operator's budget: the sliding one or "0", and the fixed one or nil.
+function partition_settings.split_budget(text)
+  if match(text, ',.*,') then return '0', text end
+  return text, nil
 end
 
 -- Apply an operator's settings. nil keeps a setting. A max_running of 0 removes the maximum, "" the rate, and "0" the
@@ -403,9 +421,10 @@ function partition_settings.override(queue, partition, weight, max_running, rate
   local declared, key = partition.declared or {}, queue_key('overrides', queue.name)
   if budget then
     declared.budget = budget
-    write('HSET', key, partition.code .. '\0', budget)
-  elseif not partition.declared then
-    write('HDEL', key, partition.code .. '\0') -- a reset by version 2.0 leaves this field
+    local sliding_budget, fixed_budget = partition_settings.split_budget(budget)
+    local fixed_key = queue_key('fixed', queue.name)
+    write('HSET', key, partition.code .. '\0', sliding_budget)
+    if fixed_budget then write('HSET', fixed_key, partition.code, fixed_budget) else write('HDEL', fixed_key, partition.code) end
   end
   if rate then declared.rate, partition.rate = declared.rate or partition.rate or '', rate ~= '' and rate or nil end
   if weight then declared.weight, partition.weight = declared.weight or partition.weight, weight end
@@ -423,6 +442,7 @@ end
 function partition_settings.reset(queue, partition)
   local declared = partition.declared
   write('HDEL', queue_key('overrides', queue.name), partition.code, partition.code .. '\0')
+  write('HDEL', queue_key('fixed', queue.name), partition.code)
   if not declared then return false end
   partition.weight, partition.declared = declared.weight or partition.weight, nil
   if declared.max_running then partition.max_running = declared.max_running > 0 and declared.max_running or nil end

@@ -55,7 +55,7 @@ local function parse_settings(text)
     needs_general_path = match(text, pattern.GENERAL) ~= nil,
     plan = plan_rate and {
       max_running = tonumber(plan_max_running), rate = plan_rate ~= '' and plan_rate or nil,
-      budget = match(text, pattern.PLAN_BUDGET)
+      budget = match(text, pattern.PLAN_BUDGET) or match(text, pattern.PLAN_FIXED_BUDGET)
     }
   }
 end

@@ -1,0 +1,119 @@
+"""What the key and the customer of a task pay for one run (model.md §8).
+
+Where taskmq cannot know a cost, the key errs high and the customer errs low. Only workers apply these rules, so they
+have no port to Lua. A store gets the result with the settlement. After a crash, it reads the last result from the
+task's value ``COST``, which ``stored_cost`` in ``lua/include/partition_budget.lua`` parses too.
+
+A cost is *repeatable* if a later run would report it again without making another call, because it follows a stored
+checkpoint, message or result.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from taskmq._model.cost import FREE, RunCost
+from taskmq.outcome import Ack, Await, Defer, DeferLimit, Outcome, Suspend
+
+COST = "task:cost"
+"""The key of the task's ``CostRecord`` among its values."""
+HAS_REPORTED_COST = "task:has-reported"
+"""Releases up to 3.0 have stored this value instead, if a run had reported a cost above 0."""
+
+
+class History(msgspec.Struct, frozen=True, array_like=True):
+    """What the earlier runs of a task have left: the largest repeatable sum, and two facts for its estimate."""
+
+    max_repeatable: int = 0
+    has_had_cost: bool = False
+    has_paid_estimate: bool = False
+
+
+NO_HISTORY = History()
+_unreported_costs: dict[type[Outcome], RunCost] = {}
+"""The results of ``unreported_cost``, which every settlement of a task with a limit needs."""
+
+
+class CostRecord(msgspec.Struct, frozen=True, array_like=True):
+    """The cost of the run with this epoch so far, and the history that includes that cost."""
+
+    epoch: int
+    cost: RunCost
+    history: History
+
+
+class _StoredRecord(msgspec.Struct):
+    value: CostRecord
+
+
+class Reports(NamedTuple):
+    """What a run has reported.
+
+    * ``total``: The sum of its costs, or None without a report.
+    * ``repeatable``: The repeatable part of that sum.
+    * ``unreported_tries``: The tries of checkpoints that have failed without a report, and are retried.
+    """
+
+    total: int | None = None
+    repeatable: int = 0
+    unreported_tries: int = 0
+
+
+def charge_run(
+    history: History, reports: Reports, outcome: Outcome | None, *, has_worked: bool = False
+) -> tuple[RunCost, History]:
+    """Return the cost of a run, and the history for the next one.
+
+    ``outcome`` is None if the run was stopped or has not ended. ``has_worked`` says whether the run has finished a
+    checkpoint or moved a cursor.
+    """
+    if reports.total is not None:
+        repeated = min(reports.repeatable, history.max_repeatable)
+        amount, has_cost = reports.total - repeated, reports.total > 0
+        is_refunded = has_cost and history.has_paid_estimate
+        return RunCost(amount, reports.unreported_tries, repeated, amount, -is_refunded), History(
+            max(reports.repeatable, history.max_repeatable),
+            history.has_had_cost or has_cost,
+            history.has_paid_estimate and not is_refunded,
+        )
+    is_done = isinstance(outcome, Ack | Await)
+    has_ended_normally = isinstance(outcome, Ack | Defer)
+    has_only_waited = isinstance(outcome, Suspend | DeferLimit) and not has_worked
+    key_pays = not (has_only_waited or (has_ended_normally and history.has_had_cost))
+    owes_estimate = not (history.has_had_cost or history.has_paid_estimate)
+    customer_pays = owes_estimate and (is_done or (has_ended_normally and has_worked))
+    cost = RunCost(key_estimates=key_pays + reports.unreported_tries, customer_estimates=int(customer_pays))
+    return cost, msgspec.structs.replace(history, has_paid_estimate=True) if customer_pays else history
+
+
+def unreported_cost(outcome: Outcome) -> RunCost:
+    """Return the cost of a run that has reported nothing, and whose task has no history."""
+    if (cost := _unreported_costs.get(type(outcome))) is None:
+        cost = _unreported_costs[type(outcome)] = charge_run(NO_HISTORY, Reports(), outcome)[0]
+    return cost
+
+
+def history_in(values: Mapping[str, str]) -> History:
+    """Return the history in a task's values."""
+    record = _record_in(values)
+    history = NO_HISTORY if record is None else record.history
+    return msgspec.structs.replace(history, has_had_cost=True) if HAS_REPORTED_COST in values else history
+
+
+def stored_cost(values: Mapping[str, str], epoch: int) -> RunCost:
+    """Return the cost that the run with this epoch has stored before its lease expired."""
+    record = _record_in(values)
+    return record.cost if record is not None and record.epoch == epoch else FREE
+
+
+def record_text(record: CostRecord) -> str:
+    """Return the stored form of a record."""
+    return msgspec.json.encode(_StoredRecord(record)).decode()
+
+
+def _record_in(values: Mapping[str, str]) -> CostRecord | None:
+    try:
+        return msgspec.json.decode(values[COST], type=_StoredRecord).value if COST in values else None
+    except msgspec.DecodeError:  # a damaged value must not stop the claims that reap its task
+        return None
