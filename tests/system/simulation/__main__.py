@@ -9,6 +9,7 @@ python -m tests.system.simulation --floods                orders whose tasks bec
 python -m tests.system.simulation --inbox                 orders whose tasks arrive as inbox rows and as calls
 python -m tests.system.simulation --jobs                  jobs that are stopped or retried at any level
 python -m tests.system.simulation --outages               orders that fail, with expiries, alarms and bulk actions
+python -m tests.system.simulation --plans                 paid calls under changing plans, with a meter outside taskmq
 python -m tests.system.simulation --operation cancel      fail the n-th store call of these operations, for every n
 """
 
@@ -41,6 +42,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--inbox", action="store_true", help="run inbox rows and calls instead of features")
     parser.add_argument("--jobs", action="store_true", help="run jobs of steps and children instead of features")
     parser.add_argument("--outages", action="store_true", help="run orders that fail instead of features")
+    parser.add_argument("--plans", action="store_true", help="run paid calls under plans instead of features")
     parser.add_argument("--promise", help="report only this promise")
     parser.add_argument("--operation", metavar="PREFIX", help="an operation of operations.py, or all")
     parser.add_argument("--call", metavar="N:KIND", help="with --operation, fail only this call")
@@ -78,6 +80,7 @@ def main() -> int:
         with_inbox,
         with_jobs,
         with_outages,
+        with_plans,
         with_programs,
     )
 
@@ -104,6 +107,8 @@ def main() -> int:
             focus, scenarios = f"{focus}--inbox ", map(with_inbox, scenarios)
         if options.outages:
             focus, scenarios = f"{focus}--outages ", map(with_outages, scenarios)
+        if options.plans:
+            focus, scenarios = f"{focus}--plans ", map(with_plans, scenarios)
         if options.jobs:
             focus, scenarios = f"{focus}--jobs ", map(with_jobs, scenarios)
         runs = ((f"{focus}--seeds {scenario.seed}", run(scenario)) for scenario in scenarios)

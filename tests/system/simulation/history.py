@@ -179,7 +179,8 @@ class History:
     def start_count(self) -> int:
         """The number of calls of the handlers whose starts the promises check."""
         return len(self.attempts) + sum(
-            len(self.observed(kind)) for kind in ("generated run", "booking", "posting", "member began", "parcel")
+            len(self.observed(kind))
+            for kind in ("generated run", "booking", "posting", "member began", "parcel", "paid call")
         )
 
     def observe(self, kind: str, subject: str, value: Any = None) -> None:

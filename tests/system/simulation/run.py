@@ -21,7 +21,7 @@ from taskmq._stores.registry import open_store
 from taskmq._stores.values.endings import DEATH_LEASE
 from taskmq._utils.clock import SystemClock
 from tests.stores.sql.fleet_kit import join_fleet
-from tests.system.simulation import backlogs, families, fan_outs, floods, jobs, outages
+from tests.system.simulation import backlogs, families, fan_outs, floods, jobs, outages, paid_calls
 from tests.system.simulation.application import QUEUES, UNLISTED_QUEUES, UNSERVED_QUEUE, create_app
 from tests.system.simulation.celery_tasks import HANDLERS as CELERY_HANDLERS
 from tests.system.simulation.celery_tasks import CeleryProgram, choose_calls
@@ -93,6 +93,8 @@ class Run:
             producers.append(self._start_client("inbox", self.inbox.produce))
         if scenario.has_failed_parcels:
             producers.append(self._start_client("outage", partial(outages.produce, self)))
+        if scenario.has_paid_calls:
+            producers.append(self._start_client("plans", partial(paid_calls.produce, self)))
         if scenario.job_count:
             producers.append(self._start_client("jobs", partial(jobs.produce, self)))
         self._cause_incidents()
@@ -118,6 +120,8 @@ class Run:
             self.inbox.add_to(app)
         if self.scenario.has_failed_parcels:
             outages.add_handlers(app, self)
+        if self.scenario.has_paid_calls:
+            paid_calls.add_handlers(app, self)
         if self.scenario.job_count:
             jobs.add_handlers(app, self)
         return app

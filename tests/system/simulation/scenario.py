@@ -63,6 +63,7 @@ class Scenario:
     has_floods: bool = False
     has_inbox: bool = False
     has_failed_parcels: bool = False
+    has_paid_calls: bool = False
     job_count: int = 0
     """The number of jobs that mix steps and children (jobs.py)."""
     internal_size: int | None = None
@@ -125,6 +126,11 @@ def with_inbox(scenario: Scenario) -> Scenario:
 def with_outages(scenario: Scenario) -> Scenario:
     """Replace the workload of a scenario with that of outages.py."""
     return replace(_without_workload(scenario), purged_partition=None, has_failed_parcels=True)
+
+
+def with_plans(scenario: Scenario) -> Scenario:
+    """Replace the workload of a scenario with that of paid_calls.py."""
+    return replace(_without_workload(scenario), purged_partition=None, has_paid_calls=True)
 
 
 def with_jobs(scenario: Scenario) -> Scenario:

@@ -102,6 +102,11 @@ def test_rows_and_calls_share_their_orders(store: str, seeds: str) -> None:
     simulate(store, "--inbox", "--seeds", seeds)
 
 
+@pytest.mark.parametrize(("store", "seeds"), [("memory", "0-2"), ("redis", "3,5")])
+def test_charges_agree_with_the_meter(store: str, seeds: str) -> None:
+    simulate(store, "--plans", "--seeds", seeds)
+
+
 @pytest.mark.parametrize(("store", "seeds"), [("memory", "0-2"), ("redis", "3")])
 def test_failures_stand_until_a_bulk_retry(store: str, seeds: str) -> None:
     simulate(store, "--outages", "--seeds", seeds)
