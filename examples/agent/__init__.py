@@ -4,5 +4,5 @@
     uvicorn examples.agent.web:api
 
 Open http://127.0.0.1:8000 and ask for a lathe. Kill the worker at any time and start it again: the agent continues.
-The free plan has the tokens for two purchases a day. A third one waits until you press Upgrade.
+The free plan has the tokens for two purchases a month. A third one waits until you press Upgrade or Top up.
 """

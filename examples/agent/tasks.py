@@ -4,17 +4,19 @@ import asyncio
 import os
 
 from examples.agent.services import CarrierError, call_tool, complete
-from taskmq import App, Limit, QueueConfig, Retry, current
+from taskmq import App, Budget, Limit, QueueConfig, Retry, current
 
-FREE_BUDGET, PAID_BUDGET = "2000/d", "1000000/d"
-PROVIDER_LIMIT = Limit("provider", budget="60000/m", cost=2000)
+FREE_TOKENS, PAID_TOKENS, TOP_UP_TOKENS = 2000, 1_000_000, 5000
+PROVIDER_LIMIT = Limit("provider", cost=2000)
 TOOL_RETRY = Retry(max_attempts=3, base="200ms")
 MAX_TURNS, MAX_REMINDERS = 10, 3
 DAY = os.environ.get("AGENT_DAY", "1d")
 
 # Only this queue has a budget, so a customer without tokens can still approve a purchase.
 app = App(
-    os.environ.get("TASKMQ_URL", "sqlite:///agent.db"), queues={"models": QueueConfig(partition_budget=FREE_BUDGET)}
+    os.environ.get("TASKMQ_URL", "sqlite:///agent.db"),
+    queues={"models": QueueConfig(partition_budget=Budget(FREE_TOKENS, "month"))},
+    limits={"provider": {"budget": "60000/m"}},  # a change also covers the tasks that are waiting
 )
 
 
@@ -22,12 +24,11 @@ app = App(
 async def research(item: str) -> list[str]:
     """Ask the model, and call its tools. All turns are in one task, so begun research finishes before new research."""
     task = current()
-    retrying, used_tokens = task.using(retry=TOOL_RETRY), 0
+    retrying = task.using(retry=TOOL_RETRY)
     findings: list[str] = []
 
     async def ask_model(turn: int) -> list[str]:
         """Stream the model's words to the reader, and return the names of the tools to call."""
-        nonlocal used_tokens
         task.emit({"turn": turn})  # if this checkpoint runs again, the page discards the turn's earlier words
         tool_names = []
         async for part in complete(item, findings):
@@ -36,8 +37,7 @@ async def research(item: str) -> list[str]:
             elif "tool" in part:
                 tool_names.append(part["tool"])
             else:
-                used_tokens += part["tokens"]
-                task.report_cost(used_tokens)  # inside the checkpoint, so a replay does not report it again
+                task.add_cost(part["tokens"])  # inside the checkpoint, so the cost is stored with its result
         return tool_names
 
     for turn in range(MAX_TURNS):

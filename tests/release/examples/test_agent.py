@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 import httpx2
@@ -62,6 +63,16 @@ def _start(web, client, customer, item):
     return web.app.handle(client.post(f"/customers/{customer}/purchases", json={"item": item}).json()["id"])
 
 
+def _upgrade(client):
+    event = {"customer": "acme", "billing_anchor": datetime.now(UTC).isoformat()}
+    assert [client.post("/webhooks/subscription", json=event).status_code for _ in range(2)] == [204, 204]
+
+
+def _usage(client):
+    usage = client.get("/customers/acme/usage").json()
+    return usage["plan"], usage["spent"], usage["credit"], usage["remaining"]
+
+
 def _research_of(web, handle):
     return web.app.handle(next(iter(handle.events())).value["research"])
 
@@ -74,7 +85,7 @@ def _read_events(client, handle, after=0):
 def test_agent_continues_after_its_worker_is_killed(web, tmp_path):
     with TestClient(web.api) as client, (tmp_path / "tools").open("a") as output:
         assert "EventSource" in client.get("/").text
-        client.post("/customers/acme/upgrade")
+        _upgrade(client)
         handle = _start(web, client, "acme", "an anvil")
         with worker(output):
             research = _research_of(web, handle)
@@ -99,7 +110,7 @@ def test_agent_continues_after_its_worker_is_killed(web, tmp_path):
     assert sorted(tools) == ["charge", "price", "refund", "search", "stock"]
 
 
-def test_free_customer_waits_for_an_upgrade_and_can_still_approve(web):
+def test_free_customer_waits_for_a_top_up_and_can_still_approve(web):
     with TestClient(web.api) as client, web.app.worker():
         handles = []
         for _ in range(2):
@@ -107,12 +118,17 @@ def test_free_customer_waits_for_an_upgrade_and_can_still_approve(web):
             until(lambda: handles[-1].status().waiting_for == ["decision-0"])
         assert any(task.epoch > 1 for task in web.app.tasks(queue="models")), "the provider answered 429"
         research = _research_of(web, _start(web, client, "acme", "a drill"))
-        assert "acme has spent 2,400 of its budget of 2000/d" in web.app.why(research.id)
+        assert "acme has spent 2,400 of its budget of 2000/month" in web.app.why(research.id)
         assert web.app.limit("provider").info().spent == 2400
         client.post(f"/purchases/{handles[0].id}/decision", json={"approved": True})
         assert handles[0].result(timeout=60) == "shipped"
-        assert client.post("/customers/acme/upgrade").status_code == 204
+        assert _usage(client) == ("free", 2400, 0, 0)
+        for _ in range(2):
+            assert client.post("/webhooks/payment", json={"customer": "acme", "id": "payment-1"}).status_code == 204
         assert len(research.result(timeout=60)) == 3
+        assert _usage(client) == ("free", 2400, 3800, 3800)
+        _upgrade(client)
+        assert _usage(client) == ("paid", 0, 3800, 1_003_800)
 
 
 def test_agent_reminds_daily_and_takes_a_late_approval(web, capsys):
