@@ -1,4 +1,4 @@
-"""The commit of each release. No other file names one."""
+"""The commit of each release that has changed a stored format. No other file names one."""
 
 COMMITS = {
     "0.1-first": "6114b79",
@@ -11,8 +11,14 @@ COMMITS = {
     "1.5": "d00460b1",
     "1.6": "47217eac",
     "2.0": "855f34f9",
+    "3.0": "336b5633",
 }
-"""Two commits had the version 0.1.0. CI checks the checkout against the last entry."""
+"""Two commits had the version 0.1.0. CI runs the processes and the manual of the last entry with the checkout."""
 
 RELEASES = tuple(COMMITS)
 LAST_RELEASE = RELEASES[-1]
+
+
+def is_at_least(release: str, first_release: str) -> bool:
+    """Return whether a release is ``first_release`` or a later one."""
+    return RELEASES.index(release) >= RELEASES.index(first_release)

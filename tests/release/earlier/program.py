@@ -1,4 +1,4 @@
-"""An application that works on the first release. ``upgrade.py`` runs it with several releases together."""
+"""An application that ``upgrade.py`` runs with the last release and the checkout together."""
 
 import os
 import sys
@@ -8,7 +8,7 @@ from taskmq import App, Limit, Retry, current
 
 app = App(os.environ["TASKMQ_URL"])
 PARTITIONS = 3
-BATCH_SIZE = 60
+BATCH_SIZE = 30
 
 
 @app.task(name="record", retry=Retry(max_attempts=3, backoff="fixed", base=0.05))
@@ -24,8 +24,6 @@ def record(group: str, number: int, padding: str = "") -> int:
 
 def order_options(number: int) -> dict:
     order = number % PARTITIONS
-    if "WITH_CUSTOMERS" not in os.environ:
-        return {"partition": f"!{order}"}
     customer = f"customer-{order % 2}"
     return {"partition": customer, "ordered_by": str(order), "limit": Limit(customer, 1)}
 
@@ -42,7 +40,4 @@ def enqueue(batch: int) -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "enqueue":
-        enqueue(int(sys.argv[2]))
-    else:
-        print(app.handle(sys.argv[2]).result(timeout=60))
+    enqueue(int(sys.argv[1]))

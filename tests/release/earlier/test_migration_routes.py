@@ -1,21 +1,30 @@
-"""Every documented way to upgrade a database works while a worker and a producer of the release run."""
+"""Every documented way to upgrade a database leaves its tables complete and its tasks intact."""
 
 import os
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+import psycopg
 import pytest
 
 import taskmq.alembic
 from taskmq import App
 from taskmq._server.database import migrations
 from taskmq._stores.registry import open_schema
-from tests.release.earlier.upgrade import TIMEOUT, Upgrade, extract
+from tests.release.earlier import recordings
+from tests.release.earlier.draining import drain_and_check, set_clock
 from tests.support.databases import Database
-from tests.support.waiting import until
+from tests.unit.server.commands import run
 
+RELEASE = "1.5"
+"""The last release that lacks some of the tables."""
+EXPRESSIONS = """
+SELECT conname FROM pg_constraint WHERE conrelid='taskmq_tasks'::regclass AND contype='c'
+UNION ALL SELECT attname FROM pg_attribute WHERE attrelid='taskmq_tasks'::regclass AND attgenerated<>'' ORDER BY 1
+"""
+KEPT_EXPRESSIONS = ["ck_taskmq_tasks_priority", "s1", "s2"]
+TABLE_FILE = "SELECT pg_relation_filenode('taskmq_tasks')"
 DJANGO_SETTINGS = """
 import pymysql
 pymysql.version_info = (2, 2, 1, "final", 0)
@@ -25,27 +34,33 @@ TASKS = {"default": {"BACKEND": "taskmq.django.TaskmqBackend"}}
 """
 
 
-def command(upgrade, database, folder):
+def run_command(folder, *arguments):
+    exit_code, output, errors = run(folder, *arguments)
+    assert exit_code == 0, errors
+    return output
+
+
+def command(database, folder):
     with App(database.url) as app:
         fixes = " ".join(finding.fix for finding in app.doctor())
     assert "migrate up" in fixes
     assert "delete" not in fixes
-    upgrade.new.run("taskmq", "migrate", "up", "--database", database.url)
+    run_command(folder, "migrate", "up", "--database", database.url)
 
 
-def printed_script(upgrade, database, folder):
-    script = upgrade.new.run("taskmq", "migrate", "sql", "--upgrade", "--database", database.url)
+def printed_script(database, folder):
+    script = run_command(folder, "migrate", "sql", "--upgrade", "--database", database.url)
     database.run_script(";\n".join(migrations.pending_statements(database.url)[:4]) + ";")  # an interrupted run
-    remaining_script = upgrade.new.run("taskmq", "migrate", "sql", "--upgrade", "--database", database.url)
+    remaining_script = run_command(folder, "migrate", "sql", "--upgrade", "--database", database.url)
     assert script.endswith(remaining_script)
     database.run_script(remaining_script)
 
 
-def alembic(upgrade, database, folder):
+def alembic(database, folder):
     database.migrate(taskmq.alembic.upgrade)
 
 
-def django(upgrade, database, folder):
+def django(database, folder):
     def manage(*arguments):
         variables = os.environ | {"DJANGO_SETTINGS_MODULE": "settings"}
         return subprocess.run(
@@ -60,28 +75,32 @@ def django(upgrade, database, folder):
     assert manage("taskmq", "migrate", "status").returncode == 0
 
 
-@pytest.fixture(scope="module", params=["1.5"])  # the last release that lacks some of the tables
-def package_folder(request, tmp_path_factory):
-    folder = tmp_path_factory.mktemp("release")
-    try:
-        extract(request.param, folder, "taskmq")
-    except LookupError as error:
-        pytest.skip(str(error))
-    return folder
-
-
 @pytest.mark.parametrize("route", [command, printed_script, alembic, django])
 @pytest.mark.parametrize("driver", ["psycopg", "pymysql"])
-def test_upgrade_alongside_a_running_worker(route, driver, package_folder, tmp_path):
+def test_route_migrates_a_recorded_database(route, driver, tmp_path, monkeypatch):
     database = Database(driver, tmp_path)
-    upgrade = Upgrade(database.url, package_folder, tmp_path)
-    upgrade.old.migrate()
+    facts = recordings.load(RELEASE, "tasks", database.url)
+    clock = set_clock(monkeypatch, facts)
     assert migrations.status(database.url).pending == 1
-    with upgrade.old.worker(), ThreadPoolExecutor(1) as pool:
-        producer = pool.submit(upgrade.enqueue, upgrade.old)
-        until(upgrade.calls, "the old worker runs no task", TIMEOUT)
-        route(upgrade, database, tmp_path)
-        producer.result()
-        upgrade.wait_for_all_tasks()
+    route(database, tmp_path)
     assert open_schema(database.url).status().steps == open_schema(database.url).pending_sql() == []
-    upgrade.check_calls()
+    drain_and_check(RELEASE, database.url, facts, clock)
+
+
+def read_values(url, query):
+    with psycopg.connect(url) as connection:
+        return [value for (value,) in connection.execute(query)]
+
+
+def test_migration_drops_unneeded_expressions_without_rewriting_the_table(tmp_path):
+    with recordings.empty_store("postgresql", tmp_path) as url:
+        recordings.load("2.0", "tasks", url)
+        table_file = read_values(url, TABLE_FILE)
+        assert "redefine taskmq_tasks.dispatch_at as a plain column" in open_schema(url).up()
+        assert (read_values(url, EXPRESSIONS), read_values(url, TABLE_FILE)) == (KEPT_EXPRESSIONS, table_file)
+
+
+def test_new_database_has_only_the_needed_expressions(tmp_path):
+    with recordings.empty_store("postgresql", tmp_path) as url:
+        open_schema(url).up()
+        assert read_values(url, EXPRESSIONS) == KEPT_EXPRESSIONS
