@@ -60,6 +60,9 @@ class Reports(NamedTuple):
     unreported_tries: int = 0
 
 
+NO_REPORTS = Reports()
+
+
 def charge_run(
     history: History, reports: Reports, outcome: Outcome | None, *, has_worked: bool = False
 ) -> tuple[RunCost, History]:
@@ -90,7 +93,7 @@ def charge_run(
 def unreported_cost(outcome: Outcome) -> RunCost:
     """Return the cost of a run that has reported nothing, and whose task has no history."""
     if (cost := _unreported_costs.get(type(outcome))) is None:
-        cost = _unreported_costs[type(outcome)] = charge_run(NO_HISTORY, Reports(), outcome)[0]
+        cost = _unreported_costs[type(outcome)] = charge_run(NO_HISTORY, NO_REPORTS, outcome)[0]
     return cost
 
 

@@ -6,7 +6,16 @@ from functools import partial
 from taskmq._jobs.long_tasks.journal import Journal
 from taskmq._jobs.long_tasks.runtime import Runtime
 from taskmq._model.message import Delivery
-from taskmq._rules.run_cost import COST, NO_HISTORY, CostRecord, History, Reports, charge_run, history_in, record_text
+from taskmq._rules.run_cost import (
+    COST,
+    NO_HISTORY,
+    NO_REPORTS,
+    CostRecord,
+    History,
+    charge_run,
+    history_in,
+    record_text,
+)
 from taskmq._worker.core.attempt import Execution, Steps
 from taskmq._worker.execution.long_tasks import call_store
 from taskmq.errors import LeaseLost, TaskMQError
@@ -17,13 +26,12 @@ log = logging.getLogger("taskmq.worker")
 
 def charge_attempt(runtime: Runtime, attempt: Execution, ended: Outcome) -> Steps[None]:
     """Give the attempt's delivery its final cost."""
-    delivery, journal = attempt.context._delivery, attempt.context._journal
-    if delivery._meter is None and (delivery._cost is not None or not delivery._has_estimate):
+    delivery, journal, meter = attempt.context._delivery, attempt.context._journal, attempt.context._meter
+    reports, history = (NO_REPORTS, NO_HISTORY) if meter is None else (meter.close(), meter.history)
+    if reports is NO_REPORTS and (delivery._cost is not None or not delivery._has_estimate):
         return  # a dead child process has left its cost, or there is nothing to pay
-    reports = Reports() if delivery._meter is None else delivery._meter.reports
     outcome = ended if attempt.stop is None else None
     has_worked = journal is not None and journal.has_worked
-    history = NO_HISTORY if journal is None else journal.cost_history
     is_unread = delivery.epoch > 1 and (journal is None or not journal.is_loaded)
     # The history matters only for an estimate or a repeatable cost, and a failure without a report does not change it.
     needs_history = delivery._has_estimate or bool(reports.repeatable and (delivery.limit_key or delivery._customer))

@@ -1,5 +1,6 @@
 """What the customer and the key pay for each kind of handler (model.md §8). The estimate is 1,500."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -8,8 +9,12 @@ import pytest
 
 from taskmq import App, Context, Defer, InvalidArgument, Limit, QueueConfig, Retry, TaskState, current
 from taskmq._jobs.long_tasks.meter import Meter
+from taskmq._jobs.long_tasks.runtime import Runtime
 from taskmq._model.cost import RunCost
 from taskmq._rules.run_cost import HAS_REPORTED_COST, History, history_in
+from taskmq._stores.base import Claim, Settlement
+from taskmq._stores.sql.operations.shared_calls import _decode_request, _encode_request
+from taskmq._worker.execution.executor import Executor
 from taskmq.testing import Sandbox
 
 RETRY = Retry(max_attempts=10, backoff="fixed", base=1)
@@ -175,12 +180,15 @@ def test_next_try_of_a_checkpoint_may_replace_its_own_report() -> None:
 
 
 def test_interrupted_run_leaves_an_unstored_repeatable_cost_to_the_next_run() -> None:
-    meter = Meter()
+    with App("memory://") as app:
+        app.ref("ask").enqueue()
+        (delivery,) = app.store.claim(Claim(queues=["default"], limit=1, worker="w")).deliveries
+    meter = Meter(Runtime(lambda: app.store, lambda *_: None), delivery)
     meter.add(100, ["answer"], is_repeatable=False)
     meter.add(70, [], is_repeatable=True)
-    assert meter.cost_if_interrupted(History()) == RunCost(key_amount=170, customer_amount=100)
-    meter.stored_repeatable = 70
-    assert meter.cost_if_interrupted(History()) == RunCost.of(170)
+    assert delivery._cost == RunCost(key_amount=170, customer_amount=100)
+    meter.note_stored(70)
+    assert delivery._cost == RunCost.of(170)
 
 
 def test_report_that_3_0_has_marked_counts_as_a_cost() -> None:
@@ -223,3 +231,13 @@ def test_schedule_needs_a_number_for_its_key() -> None:
         assert app.schedule("nightly", message, every="1d").run().info().limit == Limit("llm", cost=5)
         with pytest.raises(InvalidArgument, match="'lml' has a cost but no budget"):
             app.schedule("other", misspelled, every="1d")
+
+
+def test_settlement_with_a_cost_can_be_posted_for_another_worker() -> None:
+    claim = Claim(queues=["default"], limit=1, worker="w")
+    with App("memory://") as app:
+        app.task(name="ask", partition="acme")(lambda: five_checkpoints(current())).enqueue()
+        (delivery,) = app.store.claim(claim).deliveries
+        outcome = Executor(app, asyncio.get_running_loop).run(delivery)
+    request = _encode_request([Settlement(delivery, outcome, 0, delivery._cost)], claim)
+    assert _decode_request(request or "").items[0].run_cost == RunCost.of(5000)
