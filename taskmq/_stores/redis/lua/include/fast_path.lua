@@ -59,7 +59,7 @@
 --     without_limits          the worker takes no tasks with a limit
 --     digest_of_queues        a digest replaces the names of many queues; claim.lua calls again with a few
 --     same_queue              a queue is named twice
---     unknown_queue           one of the queues was never used
+--     unknown_queue           none of the queues has been used, or in a cluster one of them has not
 --     inheriting              one of the queues has not copied the settings of customers
 --     paused_handler          any handler is paused
 --     tasks_set_aside         one of the queues has tasks that no worker could run
