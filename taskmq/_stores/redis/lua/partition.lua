@@ -50,6 +50,7 @@ elseif action == 'forget' then
   limits.partition_budget.forget(queue, partition)
   if partition.exists then
     partition.rate_usage = nil
+    if partition.running == 0 then partition.durations = nil end
     partition_settings.end_idle_block(queue, partition)
     update_eligibility(queue, partition)
   else -- a process of 3.0 may have left its account
