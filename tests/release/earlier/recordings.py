@@ -227,7 +227,7 @@ def _dump_redis(url: str) -> tuple[list[str], list[str]]:
                     raise TypeError(f"cannot record the key {key!r} of the type {kind!r}: add that type here")
             if (lifetime := client.pttl(key)) > 0:
                 commands.append([b"PEXPIRE", key, b"%d" % lifetime])
-    return [], [json.dumps([word.decode("latin-1") for word in words], separators=(",", ":")) for words in commands]
+    return [], [json.dumps([word.decode("latin-1") for word in command], separators=(",", ":")) for command in commands]
 
 
 _DUMPS = {"sqlite": _dump_sqlite, "postgresql": _dump_postgresql, "mariadb": _dump_mariadb, "redis": _dump_redis}

@@ -178,7 +178,7 @@ FEATURES = {
 
 
 def store_encrypted_task(shop: Shop, url: str) -> None:
-    """Suspend a task with each kind of encrypted value, in a namespace of its own."""
+    """Suspend a task with each kind of encrypted value, in a separate namespace."""
     with App(url, namespace="encrypted", encryption_keys=[ENCRYPTION_KEY]) as app:
         handle = register_encrypted_tasks(shop, app).enqueue(Card("secret-argument"))
         handle.send("first", Card("secret-message"))

@@ -265,7 +265,7 @@ def order_of_a_cancelled_parent_waits_until_it_is_released(kit: Kit) -> None:
 
 
 @needs("complete")
-def order_of_a_cancelled_parent_continues_if_nobody_checks_it(kit: Kit) -> None:
+def order_of_a_cancelled_parent_continues_if_no_process_checks_it(kit: Kit) -> None:
     """The block ends with its lease, and a late renewal does not block the order again (§14)."""
     _cancel_ordered_parent(kit)
     kit.advance(ORDER_LEASE / SECOND)
