@@ -33,5 +33,5 @@ reading_mode = ContextVar("taskmq.reading_mode", default=STORED)
 
 
 def mode_of_arguments(envelope: Envelope) -> Mode:
-    """Return the mode for a stored call. The results that steps fill in were instances, whoever has sent the call."""
+    """Return the mode for a stored call. A step's result is an instance, also in a call that was sent by name."""
     return STORED if envelope.by_name is None or envelope.places else FOREIGN

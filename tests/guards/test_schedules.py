@@ -283,7 +283,7 @@ def test_queued_run_makes_its_own_call_after_the_previous_one(app):
     assert len(set(synchronizations)) == len(synchronizations) == 4
 
 
-def test_independent_tasks_with_keys_stop_nobody_and_repeat_nothing():
+def test_independent_tasks_with_keys_stop_no_customer_and_repeat_nothing():
     app, charges, is_down = App(queues={"default": QueueConfig(partition_budget="100/h")}), [], True
     invoices = [(customer, number) for customer in ("acme", "crest", "dune") for number in (1, 2)]
 

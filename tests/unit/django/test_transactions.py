@@ -425,6 +425,17 @@ def run_ready_tasks(app):
         pool.submit(run).result()
 
 
+def test_cancellation_by_id_keeps_a_key_ttl_unless_it_is_rolled_back(shop):
+    kept, purged = (shop.send.using(key=key, key_ttl="7d") for key in ("kept", "purged"))
+    kept_handle, purged_handle = kept.enqueue(), purged.enqueue()
+    with shop.atomic():
+        kept_handle.cancel()
+    with shop.rolled_back():
+        purged_handle.cancel()
+    shop.app.queue("q").purge()
+    assert (kept.enqueue().duplicate, purged.enqueue().duplicate) == (True, False)
+
+
 @pytest.mark.parametrize("shop", [postgresql, mariadb], indirect=True)
 @pytest.mark.parametrize("end", ["commit", "crash after the commit", "rollback"])
 def test_cancelled_tasks_run_only_after_a_rollback(shop, end):

@@ -3,9 +3,12 @@
 import re
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+
+from tests.support.inbox import Sender
 
 pytest_plugins = ["pytester"]
 
@@ -153,3 +156,14 @@ def test_an_app_can_be_chosen_by_a_fixture(pytester: pytest.Pytester) -> None:
     result = pytester.runpytest_subprocess("-Werror")
     result.assert_outcomes(passed=1, errors=1)
     result.stdout.fnmatch_lines(['*set taskmq_app = "module:name"*'])
+
+
+@pytest.mark.parametrize(("setting", "row_count"), [("", 1), ("taskmq_inbox = true", 0)])
+def test_inbox_is_opened_only_with_its_setting(pytester: pytest.Pytester, setting: str, row_count: int) -> None:
+    with closing(Sender("sqlite", pytester.path)) as sender:
+        sender.insert("send", ["ada"])
+        shop = f"from taskmq import App\napp = App({sender.url!r}, inbox={sender.name!r})\napp.task(name='send')(print)"
+        pytester.makepyfile(shop=shop, test_it="def test_it(taskmq_sandbox): taskmq_sandbox.run()")
+        pytester.makeini(f"[pytest]\ntaskmq_app = shop:app\npythonpath = .\n{setting}")
+        pytester.runpytest_subprocess().assert_outcomes(passed=1)
+        assert len(sender.errors()) == row_count
