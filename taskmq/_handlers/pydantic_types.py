@@ -1,17 +1,25 @@
-"""Read pydantic's models, and apply its constraints, such as those of ``PositiveInt``, outside a model."""
+"""Read pydantic's models, and apply its constraints, such as those of ``PositiveInt``, outside a model.
+
+A handler gets the result of exactly one validation, and a reader's ``Mode`` decides where that happens. The annotations
+of a parameter or of a plain dataclass's field are applied when the task is read, so every route stores the value as it
+was given. A pydantic dataclass validates itself when it is built, so its stored JSON is read without validation. JSON
+that no instance has written is validated by the first process that has the handler's code.
+"""
 
 import re
 from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 from copy import copy
 from decimal import Decimal
 from functools import cache, partial
 from importlib.util import find_spec
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 lazy from pydantic import TypeAdapter
 
 from taskmq._handlers.respelling import Shape, parts_by_key, respell, unknown_aliases
+from taskmq._model.envelope import Envelope
 from taskmq._utils.field_types import Member, is_pydantic_dataclass, walk
 
 _CONSTRAINT_MODULES = ("pydantic", "annotated_types")
@@ -136,3 +144,29 @@ def _validate(validate: Callable[[Any], Any], value: Any) -> Any:
             raise ValueError(f"a validator raised {error!r}") from None
         problems = [(".".join(map(str, detail["loc"])), detail["msg"]) for detail in error.errors()]
         raise ValueError("; ".join(f"{path}: {text}" if path else text for path, text in problems)) from None
+
+
+class Mode(NamedTuple):
+    """What a decoder does with pydantic's annotations, and whether a pydantic dataclass validates its JSON."""
+
+    annotations: Literal["apply", "check", "ignore"]
+    validates_dataclasses: bool
+
+
+STORED = Mode("apply", validates_dataclasses=False)
+"""For JSON that taskmq has written from a value."""
+FOREIGN = Mode("apply", validates_dataclasses=True)
+"""For the stored JSON of a sender without the handler's code."""
+INPUT = Mode("check", validates_dataclasses=True)
+"""For a row, a file or a form, whose values then become the arguments of a call."""
+ROUND_TRIP = Mode("check", validates_dataclasses=False)
+"""For checking that a value will arrive as it was passed."""
+BUILT = Mode("ignore", validates_dataclasses=False)
+"""For the fields of a pydantic dataclass that has been validated already."""
+
+reading_mode = ContextVar("taskmq.reading_mode", default=STORED)
+
+
+def mode_of_arguments(envelope: Envelope) -> Mode:
+    """Return the mode for a stored call. A step's result is an instance, also in a call that was sent by name."""
+    return STORED if envelope.by_name is None or envelope.places else FOREIGN
