@@ -9,11 +9,16 @@ let leaving = false;
 let sent = null;
 let live = false; // stays true while the store is unreachable and the page shows only an error
 
+// Return the text of a setting that is not edited. The digest of a value that differs by queue is not shown.
+function shownText(seen) {
+  return seen.value.startsWith("#") ? "" : seen.value;
+}
+
 // Update `old` to match `fresh` with minimal changes. Children with a data-key keep their elements when they move.
 // An edited setting keeps both its input and the value that its user has seen. Any other follows the store.
 function morph(old, fresh) {
   const [seen, input] = old.hasAttribute("data-setting") ? old.querySelectorAll("input, select") : [];
-  if (input && input.value.trim() !== (seen.value.startsWith("#") ? "" : seen.value)) return;
+  if (input && input.value.trim() !== shownText(seen)) return;
   for (const { name } of [...old.attributes]) {
     if (!fresh.hasAttribute(name) && !(name === "open" && old.tagName === "DETAILS")) old.removeAttribute(name);
   }
@@ -41,7 +46,7 @@ function morph(old, fresh) {
     next = next.nextSibling;
     gone.remove();
   }
-  if (input && input.value.trim() !== seen.value) input.value = seen.value;
+  if (input && input.value.trim() !== shownText(seen)) input.value = shownText(seen);
 }
 
 function show(text) {

@@ -7,7 +7,7 @@ import pytest
 from msgspec import Meta
 
 from taskmq import App
-from tests.unit.web.shop import forms, opened, text
+from tests.unit.web.shop import forms, opened, text, worker
 
 
 @pytest.fixture
@@ -91,3 +91,22 @@ def test_enqueue_form_asks_for_a_lost_secret(app, answer, kwargs):
             page = visitor.post("/do/enqueue", **fields)
         assert visitor.post("/do/enqueue", **fields | answer).status == 303
     assert [task.kwargs for task in app.tasks(handler="log_in")] == [{"count": 1, **kwargs}]
+
+
+def test_enqueue_form_keeps_its_input_if_the_key_has_other_arguments(app):
+    @app.task(name="charge", key=lambda invoice, **_: invoice)
+    def charge(invoice: str, cents: int): ...
+
+    charge.enqueue("invoice-7", 100)
+    with opened(app) as visitor:
+        page = visitor.post("/do/enqueue", handler="charge", arg_invoice="invoice-7", arg_cents="250")
+    assert (page.status, "Nothing was enqueued" in text(page), "invoice-7" in text(page)) == (400, True, True)
+    assert form_of(page, "enqueue")["arg_cents"] == "250"
+
+
+def test_form_keeps_its_input_if_the_store_rejects_the_change(app):
+    app.store.heartbeat(worker(version="3.0.0"), 600_000_000)
+    with opened(app) as visitor:
+        fields = form_of(visitor.get("/partitions?code=acme"), "configure_partition")
+        page = visitor.post("/do/configure_partition", **fields | {"budget": "500/month"})
+    assert (page.status, form_of(page, "configure_partition")["budget"]) == (409, "500/month")
