@@ -16,7 +16,9 @@ function shownText(seen) {
 
 // Update `old` to match `fresh` with minimal changes. Children with a data-key keep their elements when they move.
 // An edited setting keeps both its input and the value that its user has seen. Any other follows the store.
+// A form keeps its key, so that a refresh between two clicks cannot make them two actions.
 function morph(old, fresh) {
+  if (old.name === "form_key" && fresh.name === "form_key") return;
   const [seen, input] = old.hasAttribute("data-setting") ? old.querySelectorAll("input, select") : [];
   if (input && input.value.trim() !== shownText(seen)) return;
   for (const { name } of [...old.attributes]) {

@@ -79,7 +79,8 @@ class Visitor:
 
     def post(self, url: str, headers: dict[str, str] = OWN, **form: str) -> Response:
         """A form."""
-        return self._answer(Request(method="POST", path=url, form=form, headers=headers))
+        path, _, query = url.partition("?")
+        return self._answer(Request(method="POST", path=path, query=dict(parse_qsl(query)), form=form, headers=headers))
 
     def follow(self, response: Response) -> Response:
         """Where an answer leads."""

@@ -46,6 +46,10 @@ def give_plan(app: App) -> None:
     app.customer("acme").configure(max_running=3)
 
 
+def give_budget(app: App) -> None:
+    app.customer("acme", queue="mail").configure(budget="100/d")
+
+
 ACME, IN_MAIL, ORDER = "/partitions?code=acme", "/partitions?code=acme&queue=mail", "/partitions?queue=hooks&code=!a"
 ELSEWHERE = "acme/hooks acme/jobs acme/sync acme/empty acme/default acme/later"
 EVERYWHERE = f"acme/mail {ELSEWHERE}"
@@ -67,6 +71,7 @@ CASES = [
     ),
     Case("configure_partition", ACME, EVERYWHERE, "rate of customer acme in all queues", typed={"rate": "5/m"}),
     Case("configure_partition", IN_MAIL, "acme/mail", "weight of customer acme in queue mail", typed={"weight": "2"}),
+    Case("add_credit", IN_MAIL, "credit", "Added 1,500 to the credit", typed={"credit": "1500"}, prepare=give_budget),
     Case("reset_partition", ACME, EVERYWHERE, "customer acme in all queues", prepare=give_plan),
     Case("reset_partition", IN_MAIL, "acme/mail", "customer acme in queue mail", prepare=give_plan),
     Case("release_head", ORDER, "head !a", "order !a in queue hooks"),
@@ -119,7 +124,7 @@ def shop() -> Iterator[tuple[App, dict[str, str]]]:
     with App("memory://") as app:
         app.every("1d", name="nightly")(app.task(name="report")(lambda: None))
         app.schedule("nightly").info()
-        app.store.heartbeat(worker(handlers=["send", ROOT]), HOUR)
+        app.store.heartbeat(worker(handlers=["send", ROOT], version="4.0.0"), HOUR)
         for name in ("empty", "default"):
             app.queue(name).configure(weight=2)
         app.queue("hooks").configure(on_dead="hold")
@@ -161,6 +166,7 @@ def state_of(app: App, ids: Mapping[str, str]) -> dict[str, Any]:
         if info.paused or info.is_configured:
             state[f"acme/{info.queue}"] = info.paused, info.weight, info.max_running, info.rate
     return state | {
+        "credit": sum(info.credit for info in app.customer("acme").info()),
         "acme/later": app.store.customer_record("acme"),
         "!a": [info.code for info in app.store.partitions("hooks", ["!a"], stopped=True)],
         "api": [info.paused_until for info in app.store.busy_limits(["api"])],

@@ -147,7 +147,7 @@ def test_concurrent_settings_change_is_detected(app: App) -> None:
         done = visitor.follow(visitor.post(action, **{**fields, "rate": "5/m", "order": "aging"}))
         assert "The settings of mail are changed: " in text(done)
         wrong = visitor.post(action, **{**fields, "was_rate": "5/m", "rate": "often"})
-        assert "Rate 'often' is not of the form" in text(wrong)
+        assert "such as 100/s, 100/m, 100/h or 100/d, and not 'often'" in text(wrong)
     config = app.queue("mail").stats().config
     assert (config.max_running, config.weight, str(config.rate), config.order) == (60, 5, "5 in 60 s", "aging")
 

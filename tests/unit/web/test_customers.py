@@ -85,7 +85,7 @@ def test_customer_s_budget_is_shown_and_raised(app, page_url):
         assert "lots" in text(visitor.post("/do/configure_partition", **form | {"budget": "lots"}))
         page = visitor.follow(visitor.post("/do/configure_partition", **form | {"budget": "160/d"}))
     assert "Budget 160/d: 120 spent" in text(page)
-    assert b'<rect class="f" width="75"' in page.body
+    assert b'<rect class="f" width="75.0"' in page.body
     assert len(claim(app)) == 1
 
 
@@ -323,7 +323,7 @@ def test_lowered_budget_is_named_for_its_tasks_and_those_behind_them(app, caplog
     (task,) = app.tasks(partition="customer-42")
     with opened(app) as visitor:
         assert "customer-42 Waiting for a limit" in text(visitor.get("/partitions"))
-        assert "Limit llm : budget 50 in 3600 s" in text(visitor.get(f"/tasks/{task.id}"))
+        assert "Limit llm : budget 50/h" in text(visitor.get(f"/tasks/{task.id}"))
 
 
 @pytest.mark.parametrize(("busy_slots", "is_reached"), [(0, True), (2, False)])

@@ -119,7 +119,7 @@ def test_customer_s_page_has_all_queues_with_their_plans(app):
         page = text(visitor.get(ACME))
     assert "In queue default: At its maximum" in page
     assert "Backlog 3 ready, retrying or deferred, and 20 delayed" in page
-    assert "Basic plan At most 2 running Rate 10 in 60 s: 2 of 10 used" in page
+    assert "Basic plan At most 2 running Rate 10/m: 2 of 10 used" in page
     assert "reminders Only delayed tasks No limits 0 20 " in page
     assert "exports" not in page.partition("In each queue")[2]
 
@@ -140,18 +140,16 @@ def test_idle_customer_is_found_and_has_the_basic_plan(app):
     assert app.customer("acme").info() == []
 
 
-@pytest.mark.parametrize("name", ["rate", "max_running"])
-def test_cleared_field_of_a_plan_is_refused_and_the_notice_names_the_value(app, name):
+@pytest.mark.parametrize(("name", "value"), [("rate", " "), ("max_running", "none")])
+def test_cleared_field_of_a_plan_removes_the_limit_and_the_notice_says_so(app, name, value):
     app.queue("default").configure(partition_rate="3/d", partition_max_running=2)
     enqueue(app, 1)
     with opened(app) as visitor:
         page = visitor.get(f"{ACME}&queue=default")
         assert "Rate 3/d" in text(page)
         fields = form_of(page, "configure_partition")
-        refusal = visitor.post("/do/configure_partition", **fields | {name: " "})
-        assert (refusal.status, "enter none for no limit" in text(refusal)) == (400, True)
-        assert not app.customer("acme").info()[0].is_configured
-        page = visitor.follow(visitor.post("/do/configure_partition", **fields | {name: "none"}))
+        page = visitor.follow(visitor.post("/do/configure_partition", **fields | {name: value}))
+    assert getattr(app.customer("acme").info()[0], name) is None
     assert f"Changed {name} of customer acme in queue default to no limit." in text(page)
 
 
