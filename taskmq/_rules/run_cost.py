@@ -9,7 +9,6 @@ checkpoint, message or result.
 """
 
 from collections.abc import Mapping
-from typing import NamedTuple
 
 import msgspec
 
@@ -22,7 +21,7 @@ HAS_REPORTED_COST = "task:has-reported"
 """Releases up to 3.0 have stored this value instead, if a run had reported a cost above 0."""
 
 
-class History(msgspec.Struct, frozen=True, array_like=True):
+class History(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the earlier runs of a task have left: the largest repeatable sum, and two facts for its estimate."""
 
     max_repeatable: int = 0
@@ -47,7 +46,7 @@ class _StoredRecord(msgspec.Struct):
     value: CostRecord
 
 
-class Reports(NamedTuple):
+class Reports(msgspec.Struct, frozen=True, gc=False):
     """What a run has reported.
 
     * ``total``: The sum of its costs, or None without a report.
@@ -72,13 +71,11 @@ def charge_run(
     checkpoint or moved a cursor.
     """
     if reports.total is not None:
-        repeated = min(reports.repeatable, history.max_repeatable)
-        amount, has_cost = reports.total - repeated, reports.total > 0
-        is_refunded = has_cost and history.has_paid_estimate
-        return RunCost(amount, reports.unreported_tries, repeated, amount, -is_refunded), History(
+        has_cost = reports.total > 0
+        return reported_cost(history, reports), History(
             max(reports.repeatable, history.max_repeatable),
             history.has_had_cost or has_cost,
-            history.has_paid_estimate and not is_refunded,
+            history.has_paid_estimate and not has_cost,
         )
     is_done = isinstance(outcome, Ack | Await)
     has_ended_normally = isinstance(outcome, Ack | Defer)
@@ -88,6 +85,14 @@ def charge_run(
     customer_pays = owes_estimate and (is_done or (has_ended_normally and has_worked))
     cost = RunCost(key_estimates=key_pays + reports.unreported_tries, customer_estimates=int(customer_pays))
     return cost, msgspec.structs.replace(history, has_paid_estimate=True) if customer_pays else history
+
+
+def reported_cost(history: History, reports: Reports) -> RunCost:
+    """Return the cost of a run's reports alone. A cost above 0 replaces an estimate that the customer has paid."""
+    total = reports.total or 0
+    repeated = min(reports.repeatable, history.max_repeatable)
+    is_refunded = history.has_paid_estimate and total > 0
+    return RunCost(total - repeated, reports.unreported_tries, repeated, total - repeated, -is_refunded)
 
 
 def unreported_cost(outcome: Outcome) -> RunCost:

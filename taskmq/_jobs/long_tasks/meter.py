@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from taskmq._handlers.control_flow import permanent
 from taskmq._jobs.long_tasks.runtime import Runtime
 from taskmq._model.message import Delivery
-from taskmq._rules.run_cost import NO_HISTORY, NO_REPORTS, Reports, charge_run
+from taskmq._rules.run_cost import NO_HISTORY, NO_REPORTS, Reports, charge_run, reported_cost
 from taskmq.errors import InvalidArgument
 
 
@@ -39,8 +39,9 @@ class Meter:
     def add(self, cost: int, checkpoints: Sequence[str], *, is_repeatable: bool) -> None:
         """Add the cost of one call to the total."""
         with self._lock:
-            total, repeatable, unreported_tries = self.reports
-            self.reports = Reports((total or 0) + cost, repeatable + cost * is_repeatable, unreported_tries)
+            reports = self.reports
+            repeatable = reports.repeatable + cost if is_repeatable else reports.repeatable
+            self.reports = Reports((reports.total or 0) + cost, repeatable, reports.unreported_tries)
             if cost and checkpoints:
                 self._reporting_checkpoints = (*self._other_checkpoints(checkpoints)[-1:], checkpoints[-1])
             self._publish()
@@ -66,7 +67,7 @@ class Meter:
     def count_unreported_try(self) -> None:
         """Count a try of a checkpoint that has failed without a report, and is retried."""
         with self._lock:
-            self.reports = self.reports._replace(unreported_tries=self.reports.unreported_tries + 1)
+            self.reports = replace(self.reports, unreported_tries=self.reports.unreported_tries + 1)
             self._publish()
 
     def note_stored(self, repeatable: int) -> None:
@@ -84,10 +85,11 @@ class Meter:
     def _publish(self) -> None:
         if self._is_closed:
             return
-        cost, _ = charge_run(self.history, self.reports, None)
+        history, reports = self.history, self.reports
+        cost = charge_run(history, reports, None)[0] if reports.total is None else reported_cost(history, reports)
         # The next run would charge an unstored repeatable cost again, so the customer does not pay it now.
-        unstored_amount = self.reports.repeatable - max(self.history.max_repeatable, self._stored_repeatable)
-        if unstored_amount > 0:
+        if reports.repeatable > self._stored_repeatable:
+            unstored_amount = max(0, reports.repeatable - max(history.max_repeatable, self._stored_repeatable))
             cost = replace(cost, customer_amount=cost.customer_amount - unstored_amount)
         self._delivery._cost = cost
         if self._runtime.on_reported_cost is not None:

@@ -131,7 +131,7 @@ def monthly_usage_outlasts_a_customer_without_tasks(kit: Kit) -> None:
 
 
 @needs("complete")
-def changed_plan_counts_the_usage_of_its_own_period(kit: Kit) -> None:
+def changed_plan_counts_the_usage_of_its_current_period(kit: Kit) -> None:
     """An upgrade, an unlimited plan and a reset keep what was spent, and a new subscription starts at 0 (§6)."""
     since = _now(kit)
     kit.configure(partition_budget=Budget(1000, "month", since))

@@ -213,9 +213,19 @@ def test_django_task_with_partition_none_inherits_no_customer(backend):
 
 def test_budget_is_rejected_at_the_call_while_an_old_worker_runs(shop):
     details = {"host": "h", "pid": 1, "queues": ["q"], "pool": "solo", "concurrency": 1, "started_at": 0}
-    shop.app.store.heartbeat(WorkerInfo(id="old", version="2.0.0", **details), 60_000_000)
-    with shop.atomic(), pytest.raises(ConfigError, match="upgrade all workers"):
-        shop.app.queue("q").configure(partition_budget="1000/d")
+    shop.app.store.heartbeat(WorkerInfo(id="old", version="3.0.0", **details), 60_000_000)
+    with shop.atomic(), pytest.raises(ConfigError, match="upgrade all processes"):
+        shop.app.queue("q").configure(partition_budget="1000/month")
+
+
+def test_credit_follows_the_transaction(shop):
+    customer = shop.app.customer("acme", queue="default")
+    with shop.rolled_back():
+        customer.add_credit(70, key="payment")
+    with shop.atomic():
+        shop.send.enqueue()  # takes SQLite's write lock
+        customer.add_credit(500, key="payment")
+    assert customer.info()[0].credit == 500
 
 
 def test_duplicates_and_rejections_show_at_the_call(shop):

@@ -46,7 +46,10 @@ elseif action == 'reset' then
     done = 0
   end
 elseif action == 'forget' then
-  write('ZREMRANGEBYLEX', queue_key('credits', queue_name), '[' .. code .. '\0', '(' .. code .. '\1')
+  local credits_key = queue_key('credits', queue_name)
+  for _, member in ipairs(redis.call('ZRANGEBYLEX', credits_key, '[' .. code .. '\0', '(' .. code .. '\1')) do
+    write('ZREM', credits_key, member)
+  end
   limits.partition_budget.forget(queue, partition)
   if partition.exists then
     partition.rate_usage = nil

@@ -37,6 +37,8 @@ end
 -- @body
 
 local queue_name, code, action, digest = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
+local amount = action == 'credit' and tonumber(ARGV[7])
+local spending, account, other_keys = ARGV[7], ARGV[8], ARGV[9]
 
 local key = queue_key('credits', queue_name)
 if digest then
@@ -49,10 +51,10 @@ local queue, partition_budget = load_queue(queue_name), limits.partition_budget
 promote(queue)
 local partition = partition_or_new(queue, code)
 if action == 'credit' then
-  partition_budget.add_credit(queue, partition, tonumber(ARGV[7]))
+  partition_budget.add_credit(queue, partition, amount)
 elseif action == 'merge' then
-  partition_budget.merge(queue, partition, ARGV[7], ARGV[8])
-  for other_digest, added_at in gmatch(ARGV[9], '(%x+),(%d+) ') do
+  partition_budget.merge(queue, partition, spending, account)
+  for other_digest, added_at in gmatch(other_keys, '(%x+),(%d+) ') do
     if other_digest ~= digest then store_key(key, code, other_digest, added_at) end
   end
 elseif action == 'begin' then

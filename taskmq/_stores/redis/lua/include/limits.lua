@@ -389,7 +389,8 @@ function limits.correct(task, cost, claimed_at, started_ago)
   local budget = limits.budget_of(task)
   if not budget then return end
   local started_at = started_ago and max(claimed_at, now - started_ago) or claimed_at
-  limits.budget.correct(load_key(task.texts.limit).spending, budget, limits.estimate_of(task), cost, claimed_at, started_at)
+  local spending = load_key(task.texts.limit).spending
+  limits.budget.correct(spending, budget, limits.estimate_of(task), cost, claimed_at, started_at)
 end
 
 -- Charge the part of a crashed run's cost that exceeds the estimate, before its slot is released.

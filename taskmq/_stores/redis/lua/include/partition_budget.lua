@@ -22,7 +22,8 @@ local function terms_of(partition)
   if terms or not partition.budget then return terms end
   local amount, milliseconds, since, offset = match(partition.budget, '^(%d+),(%d+),?(%d*),?(.*)$')
   return remember_terms(partition.budget, {
-    amount = amount + 0, period = milliseconds * 1000, since = tonumber(since), offset = (tonumber(offset) or 0) * 1000000
+    amount = amount + 0, period = milliseconds * 1000, since = tonumber(since),
+    offset = (tonumber(offset) or 0) * 1000000
   })
 end
 
@@ -127,7 +128,9 @@ local function reserved(queue, partition)
 end
 
 -- Return how much the tasks of a claim may still reserve. The last one can exceed that.
-function partition_budget.allowance(queue, partition) return remaining(queue, partition) - reserved(queue, partition) end
+function partition_budget.allowance(queue, partition)
+  return remaining(queue, partition) - reserved(queue, partition)
+end
 
 -- Return when the next task may start unless a running one ends, or nil if one may start now.
 function partition_budget.opens_at(queue, partition)
@@ -162,7 +165,9 @@ end
 function partition_budget.reserve(queue, partition, task)
   local account, estimate = account_of(queue, partition), partition_budget.estimate_of(queue, task.numbers, task.texts)
   if partition.running <= 0 then account.reserved, account.estimate_count = 0, 0 end -- 3.0 has ended the last task
-  if estimate then account.reserved, account.estimate_count = account.reserved + estimate, account.estimate_count + 1 end
+  if estimate then
+    account.reserved, account.estimate_count = account.reserved + estimate, account.estimate_count + 1
+  end
 end
 
 -- Release the reservation of a task that no longer counts as running.

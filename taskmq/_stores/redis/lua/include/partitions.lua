@@ -424,7 +424,11 @@ function partition_settings.override(queue, partition, weight, max_running, rate
     local sliding_budget, fixed_budget = partition_settings.split_budget(budget)
     local fixed_key = queue_key('fixed', queue.name)
     write('HSET', key, partition.code .. '\0', sliding_budget)
-    if fixed_budget then write('HSET', fixed_key, partition.code, fixed_budget) else write('HDEL', fixed_key, partition.code) end
+    if fixed_budget then
+      write('HSET', fixed_key, partition.code, fixed_budget)
+    else
+      write('HDEL', fixed_key, partition.code)
+    end
   end
   if rate then declared.rate, partition.rate = declared.rate or partition.rate or '', rate ~= '' and rate or nil end
   if weight then declared.weight, partition.weight = declared.weight or partition.weight, weight end
