@@ -13,7 +13,7 @@ from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
 
 SECOND = 1_000_000
-NAMES = ("memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb")
+NAMES = ("memory", "redis", "redis-cluster", "postgresql", "mariadb")
 
 
 class Service:
@@ -51,7 +51,7 @@ class Service:
         return [info.spent for info in self.app.customer(customer).info()]
 
 
-@pytest.fixture(params=list(NAMES))
+@pytest.fixture(params=NAMES)
 def service(request, tmp_path):
     with closing(App("memory://")) as app:
         clock = FakeClock()

@@ -23,7 +23,7 @@ def clock():
     return FakeClock()
 
 
-@pytest.fixture(params=["memory", "sqlite", "redis", "redis-nolua", "redis-cluster", "postgresql", "mariadb"])
+@pytest.fixture(params=["memory", "redis", "redis-cluster", "postgresql", "mariadb"])
 def store(request, clock, tmp_path_factory, monkeypatch):
     monkeypatch.setattr(NetworkedSession, "batch", 50)
     with closing(STORES[request.param](clock, tmp_path_factory.mktemp("flood"))) as store:

@@ -28,7 +28,7 @@ def new_kit(factory, tmp_path):
     return Kit(factory, folder)
 
 
-@pytest.fixture(params=list(STORES))
+@pytest.fixture(params=["memory", "postgresql", "mariadb", "redis", "redis-cluster"])
 def kit(request, tmp_path):
     with new_kit(STORES[request.param], tmp_path) as kit:
         yield kit

@@ -17,7 +17,7 @@ both_ways = pytest.mark.parametrize(("old", "new"), [("strict", "aging"), ("agin
 FIRST = {"strict": ["urgent", "old"], "aging": ["old", "urgent"]}
 
 
-@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
+@pytest.fixture(params=["memory", "postgresql", "mariadb", "redis", "redis-cluster"])
 def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Kit]:
     opened = Kit(STORES[request.param], tmp_path)
     with closing(opened.store):

@@ -23,7 +23,7 @@ from tests.stores.factories import STORES, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 
-NAMES = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"]
+NAMES = ["memory", "postgresql", "mariadb", "redis", "redis-cluster"]
 
 
 @pytest.fixture

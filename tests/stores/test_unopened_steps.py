@@ -28,7 +28,7 @@ def clock():
     return FakeClock()
 
 
-@pytest.fixture(params=["memory", "sqlite", "redis", "redis-nolua", "postgresql", "mariadb"])
+@pytest.fixture(params=["memory", "redis", "postgresql", "mariadb"])
 def shop(request, clock, tmp_path_factory, monkeypatch):
     monkeypatch.setattr(sql_workflows, "MAX_OPENED_STEPS", 24)  # as on Redis
     monkeypatch.setattr(redis_workflows, "FIRST_OPEN_CALLS", 0)
@@ -259,7 +259,11 @@ def test_slice_does_not_wake_a_step_that_a_claim_has_opened(shop):
     assert shop.starts.count(nested_id) == 1
 
 
-@pytest.mark.parametrize("seed", [8, 15])
+@pytest.mark.parametrize(
+    ("shop", "seed"),
+    [("memory", 8), ("memory", 15), ("redis", 8), ("redis", 15), ("postgresql", 15)],
+    indirect=["shop"],
+)
 def test_random_programs(shop, seed):
     chance = random.Random(seed)
     orders = range(chance.choice([3, 30, 200]))

@@ -48,7 +48,8 @@ class Places:
                 store.close()
 
     def _leave_nothing_behind(self) -> None:
-        if self.store.is_shared or self.store.is_durable:
+        """Flush the stores, except those of SQL, whose servers empty a location before they reuse it."""
+        if (self.store.is_shared or self.store.is_durable) and not self.store.facts.transactions:
             for folder in self._folders:
                 store = self._factory(self.clock, folder)
                 store.flush()

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import replace
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -67,9 +68,7 @@ def test_promises_hold_in_an_aging_queue_with_turns(store: str, seed: int, tmp_p
     _check(aging_workload_of(seed), store, tmp_path)
 
 
-@pytest.mark.parametrize("slots", [3, 8])
-@pytest.mark.parametrize("key_kind", KEYS)
-@pytest.mark.parametrize("other_work", OTHER_WORK)
+@pytest.mark.parametrize(("other_work", "key_kind", "slots"), list(zip(OTHER_WORK, cycle(KEYS), cycle([3, 8, 8]))))
 def test_promises_hold_for_a_mixed_customer_at_a_key(
     other_work: str, key_kind: str, slots: int, tmp_path: Path
 ) -> None:

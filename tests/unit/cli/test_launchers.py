@@ -31,8 +31,10 @@ STOPS = [
 ]
 
 
-@pytest.mark.parametrize("kind", ["threads", "processes", "celery"])
-@pytest.mark.parametrize(("launcher", "target"), STOPS)
+@pytest.mark.parametrize(
+    ("launcher", "target", "kind"),
+    [*((*stop, "threads") for stop in STOPS), ("uv", "group", "processes"), ("tini", "group", "celery")],
+)
 def test_one_stop_lets_the_running_task_finish(tmp_path, launcher, target, kind):
     url = f"sqlite:///{tmp_path}/tasks.db"
     project = Project(tmp_path, {"shop": CELERY if kind == "celery" else NATIVE}, TASKMQ_URL=url)

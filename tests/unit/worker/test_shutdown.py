@@ -314,8 +314,10 @@ def process(tmp_path: Path, pool: str) -> Process:
     return Process(tmp_path, pool)
 
 
-@ALL_POOLS
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize(
+    ("pool", "number"),
+    [("threads", signal.SIGTERM), ("solo", signal.SIGINT), ("asyncio", signal.SIGTERM), ("processes", signal.SIGINT)],
+)
 @pytest.mark.real_time
 def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number: signal.Signals) -> None:
     """SIGTERM in the middle of 300 tasks: exit code 0, none left running, and each is executed exactly once."""

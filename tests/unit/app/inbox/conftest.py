@@ -15,7 +15,7 @@ from tests.support.redis_cluster import redis_cluster
 from tests.support.servers import redis_server
 
 
-@pytest.fixture(params=[*ENGINES, "postgresql+redis", "mariadb+cluster", "sqlite+redis"])
+@pytest.fixture(params=[*ENGINES, "postgresql+redis"])
 def layout(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

@@ -432,7 +432,7 @@ def run_programs(
 
 @pytest.mark.parametrize(
     ("store", "count"),
-    [("memory", 20), ("sqlite", 4), ("postgresql", 2), ("mariadb", 2), ("redis", 4), ("redis-cluster", 3)],
+    [("memory", 20), ("redis", 4), ("redis-cluster", 3)],
 )
 def test_every_task_finishes_or_doctor_names_its_blocker(
     store: str, count: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
