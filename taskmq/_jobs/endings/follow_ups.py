@@ -1,5 +1,6 @@
 """Find a failed step's *follow-up steps*: those after ``failed(…)`` or ``ended(…)``, also through blocked steps."""
 
+from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
@@ -59,6 +60,22 @@ def compensated_ids(store: Store, failed_tasks: Iterable[TaskInfo]) -> set[str]:
             and is_compensated(workflow, view_of(workflow).stage_of(number_of(task.id)).first)
         }
     return set()
+
+
+def begun_follow_ups(store: Store, failed_tasks: Iterable[TaskInfo]) -> list[TaskInfo]:
+    """Return the follow-up steps of the steps among these that have begun."""
+    numbers_by_workflow = defaultdict[str, list[int]](list)
+    for task in failed_tasks:
+        if is_inner_step(task.id):
+            numbers_by_workflow[workflow_of(task.id)].append(number_of(task.id))
+    steps: list[TaskInfo] = []
+    for workflow, numbers in numbers_by_workflow.items():
+        view = WorkflowView(store, workflow)
+        stages = {(stage := view.stage_of(number)).first: stage for number in numbers} if view.stages else {}
+        firsts = {first for stage in stages.values() for first in _follow_up_firsts(view, stage, "failed", "ended")}
+        follow_ups = view.read(number for first in sorted(firsts) for number in view.stage_of(first).numbers)
+        steps += [step for _, step in follow_ups if step is not None and step.epoch]
+    return steps
 
 
 def _follow_up_firsts(view: WorkflowView, stage: Stage, *conditions: str) -> set[int]:

@@ -72,7 +72,7 @@ def test_total_includes_the_trial_and_names_its_new_failures(app):
         page = visitor.follow(trial)
         assert "The rest: 15 tasks" in text(page)
         page = finish(visitor, visitor.post("/do/bulk/retry", **form_of(page, "bulk/retry") | {"pace": "4"}))
-    assert "Retried 25 tasks. Not included: 10 failed again or after the preview." in text(page)
+    assert "Retried 25 tasks. At least 10 retried tasks have failed again. This covered" in text(page)
 
 
 def test_workflow_with_a_deleted_step_is_not_retried(app):
