@@ -109,7 +109,8 @@ _STATEFUL_EXCEPTIONS = {
         progress_of_the_last_execution_stays_on_record progress_starts_nothing enqueue_keeps_the_tick_of_a_task
         enqueue_frees_the_key_of_a_task_that_expired_unstarted
         enqueue_frees_the_key_of_a_task_that_was_cancelled_unstarted
-        enqueue_keeps_the_key_ttl_of_a_task_that_was_cancelled_by_its_id
+        enqueue_keeps_the_key_ttl_of_a_task_that_was_cancelled_by_its_id kept_key_is_not_freed_afterwards
+        expire_uses_no_attempt_and_lets_the_order_continue
         enqueue_keeps_the_keys_of_tasks_that_did_not_succeed retention_counts_from_the_end schedule_runs_by_hand
         checkup_changes_nothing now_is_the_store_s_clock watch_is_ended_by_a_cancel watch_is_ended_by_a_flush
         watch_is_ended_by_a_skip watch_is_ended_by_housekeeping watch_returns_at_once_for_what_has_ended

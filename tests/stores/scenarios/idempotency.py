@@ -363,17 +363,18 @@ def kept_key_is_not_freed_afterwards(kit: Kit) -> None:
 
 
 def expire_ends_a_claimed_task_as_if_it_had_never_been_claimed(kit: Kit) -> None:
-    """The outcome ``Expire`` uses no attempt, releases the task's key, and lets its order continue (§2, §7)."""
+    """The outcome ``Expire`` ends a task as EXPIRED, and releases its key (§2, §7)."""
+    kit.enqueue("late", key="k")
+    assert kit.settle_all([(name, Expire()) for name in kit.claim()]) == [True]
+    assert (kit.state("late"), _is_free(kit, "k")) == (TaskState.EXPIRED, True)
+
+
+def expire_uses_no_attempt_and_lets_the_order_continue(kit: Kit) -> None:
+    """The outcome ``Expire`` does not hold the task's order, unlike a failure (§2, §6)."""
     kit.enqueue("late", "next", partition="!van")
     assert kit.claim() == ["late"]
     assert kit.settle_all([("late", Expire())]) == [True]
-    assert kit.claim() == ["next"]
-    kit.enqueue("keyed", key="k")
-    assert kit.settle_all([(name, Expire()) for name in kit.claim()]) == [True]
-    assert [(kit.info(name).state, kit.info(name).attempt) for name in ("late", "keyed")] == [
-        (TaskState.EXPIRED, 0)
-    ] * 2
-    assert _is_free(kit, "k")
+    assert (kit.info("late").attempt, kit.claim()) == (0, ["next"])
 
 
 def enqueue_of_a_duplicate_changes_nothing(kit: Kit) -> None:
