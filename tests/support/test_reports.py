@@ -29,10 +29,10 @@ def test_hangs():
 """
 
 
-def test_missing_server_names_its_package_and_hang_prints_every_stack(tmp_path):
+def test_missing_server_names_its_package_and_hang_prints_every_stack(tmp_path: Path) -> None:
     (tmp_path / "test_sample.py").write_text(TESTS)
-    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-c", ROOT / "pyproject.toml"]
-    command += ["-p", "no:cacheprovider", f"--basetemp={tmp_path / 'tmp'}", tmp_path / "test_sample.py"]
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-c", "pyproject.toml"]
+    command += ["-p", "no:cacheprovider", f"--basetemp={tmp_path / 'tmp'}", str(tmp_path / "test_sample.py")]
     environment = os.environ | {"CI": "true", "PATH": str(tmp_path)}
     output = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False).stdout
     assert "2 failed" in output

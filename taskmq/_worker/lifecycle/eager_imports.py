@@ -7,8 +7,10 @@ The modules that need asyncio stay lazy, because asyncio would slow the start of
 
 import taskmq._app.context.task_log
 import taskmq._app.enqueueing
+import taskmq._handlers.call_forms
 import taskmq._jobs.long_tasks.messages
 import taskmq._jobs.long_tasks.stored_log
+import taskmq._model.expiry
 import taskmq._operate.actions.keys
 import taskmq._operate.actions.task_polls
 import taskmq._operate.why.explain

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.release.docs.pages import PAGES
-from tests.release.docs.test_walkthroughs import follow_page
+from tests.release.docs.walkthrough.following import follow_page
 from tests.release.docs.walkthrough.parsing import Action, is_walkthrough, parse_page
 from tests.release.docs.walkthrough.reader import FILE_ACTIONS
 from tests.release.earlier.commits import LAST_RELEASE
