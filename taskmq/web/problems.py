@@ -13,6 +13,7 @@ from taskmq.web.blockages import MAX_NAME_LENGTH, Blockage
 from taskmq.web.context import PageContext, queue_path
 from taskmq.web.formatting import count, number, plain, span
 from taskmq.web.pages.hints import Button
+from taskmq.web.snapshot import Checkup
 
 MAX_RETRIED = 100
 """Maximum number of failed workflows that one click retries."""
@@ -47,22 +48,26 @@ class Problem(NamedTuple):
     preview: tuple[str, str] | None = None
 
 
-def read_findings(context: PageContext) -> list[Finding] | None:
-    """Return doctor's cached findings. Those from an outage of the store are shown only once."""
-    findings = context.findings.get()
+def read_checkup(context: PageContext) -> Checkup | None:
+    """Return doctor's cached findings. They are read again after an outage, or if other queues have workers now."""
+    checkup = context.findings.get()
+    if checkup and checkup.snapshot and checkup.snapshot.subscriptions != context.snapshot.subscriptions:
+        context.findings.forget()
+        checkup = context.findings.get()
     if context.findings.error is not None:
         context.missing.append(f"the latest findings could not be read: {context.findings.error}")
-    if any(finding.check == "store" and finding.level == "error" for finding in findings or ()):
+    if checkup and any(finding.check == "store" and finding.level == "error" for finding in checkup.findings):
         context.findings.forget()
-    return findings
+    return checkup
 
 
 def list_problems(
     context: PageContext, findings: Sequence[Finding] | None, blockages: Sequence[Blockage], customers: Sequence[Row]
 ) -> tuple[str, list[Problem]]:
-    """Return the heading and the list. Pauses and limits are intended, so the heading does not count them."""
+    """Return the heading and the list. The heading counts the errors and warnings, and not what is intended."""
     workflows, floods = list(_workflow_problems(context)), list(_flood_problems(context, customers))
-    faults = [finding for finding in findings or () if not reports_pause(finding)]
+    changes = [finding for finding in findings or () if _reports_changed_setting(finding)]
+    faults = [finding for finding in findings or () if not (reports_pause(finding) or finding in changes)]
     faults = [finding for finding in faults if not (workflows and reports_failed_steps(finding))]
     faults.sort(key=lambda finding: (not reports_hold(finding), finding.check != "failing"))
     # Paused handlers and limits have no queue. They are listed from newer data, with their buttons.
@@ -70,10 +75,15 @@ def list_problems(
     problems = [
         *(_finding_problem(context, finding) for finding in faults),
         *workflows,
-        *(_finding_problem(context, finding) for finding in pauses if finding.queue is not None),
+        *(
+            _finding_problem(context, finding)._replace(level="Paused")
+            for finding in pauses
+            if finding.queue is not None
+        ),
         *_paused_handler_problems(context),
         *floods,
         *(_blockage_problem(context, blockage) for blockage in blockages),
+        *(_finding_problem(context, finding) for finding in changes),
     ]
     if findings is None:
         return "Checking for problems", problems
@@ -86,15 +96,30 @@ def list_problems(
     return "Some tasks wait for a limit" if blockages else "No problems found", problems
 
 
+def _reports_changed_setting(finding: Finding) -> bool:
+    return finding.check == "settings" and finding._subject is not None
+
+
 def _finding_problem(context: PageContext, finding: Finding) -> Problem:
     check, queue = finding.check, finding.queue
     advice = FINDING_ADVICE.get(check, finding.fix) if queue else finding.fix
-    problem = Problem(f"{check} {queue} {finding.fix}", finding.level.capitalize(), finding.text, advice)
+    problem = Problem(
+        f"{check} {queue or finding._subject} {finding.fix}", finding.level.capitalize(), finding.text, advice
+    )
     if check in FINDING_LINKS:
         text, path = FINDING_LINKS[check]
         problem = problem._replace(link=(text, context.url(path, queue=queue)))
     elif queue is not None:
         problem = problem._replace(link=("See the queue", context.url(queue_path(queue))))
+    if _reports_changed_setting(finding):
+        link = "Change settings", context.url(f"{queue_path(finding._subject or '')}/settings")
+        return problem._replace(level="Changed", advice="The store's value applies.", link=link)
+    if check == "rates" and finding._subject is not None:
+        problem = problem._replace(text=finding._short_text or finding.text)
+        if queue is None:
+            return problem._replace(link=("See the limit", context.url("/limits", key=finding._subject)))
+        page = context.url("/partitions", queue=queue, code=finding._subject)
+        return problem._replace(advice="", link=("Change its plan", f"{page}#plan"))
     if reports_hold(finding):
         preview = "Restart all stopped orders…", context.url("/bulk/retry", held=True)
         return problem._replace(text=finding._short_text or finding.text, preview=preview)
@@ -126,7 +151,7 @@ def _paused_handler_problems(context: PageContext) -> Iterator[Problem]:
         task_count = sum(queue.by_handler.get(name, 0) for queue in context.snapshot.queues)
         yield Problem(
             f"handler {name}",
-            "Warning",
+            "Paused",
             f"handler {name} is paused, and has {count(task_count, 'unfinished task')}",
             link=("See handlers", context.url("/handlers")),
             button=Button("resume_handler", "Resume handler", {"handler": name}),

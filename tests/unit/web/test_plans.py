@@ -9,7 +9,7 @@ import pytest
 from taskmq import App, Budget, Limit
 from taskmq._stores.base import Claim
 from taskmq.outcome import Ack
-from tests.unit.web.shop import end, forms, opened, text
+from tests.unit.web.shop import end, forms, links, opened, text
 from tests.unit.web.stores import URLS, on_each_store
 
 ACME = "/partitions?code=acme"
@@ -157,3 +157,39 @@ def test_advice_ends_the_pause_that_was_set(app, queue, paused_queues):
     with opened(app) as visitor:
         visitor.post("/do/resume_partition", **form_of(visitor.get(f"/tasks/{handle.id}"), "resume_partition"))
     assert [info.queue for info in app.customer("acme").info() if info.paused] == paused_queues
+
+
+@pytest.mark.parametrize("app", ["memory", "redis", "postgresql", "mariadb"], indirect=True)
+def test_customers_near_their_budgets_are_listed(app):
+    own_budgets = {"daily": "100/d", "large": Budget(9000, "month", ANCHOR), "small": Budget(100, "month", ANCHOR)}
+    for customer, budget in {**own_budgets, "unlimited": None}.items():
+        app.customer(customer, queue="models").configure(budget=budget)
+    costs = {"acme": 1200, "bolt": 800, "cato": 799, "paid": 1000, "daily": 90, "large": 1000, "small": 95}
+    for customer, cost in {**costs, "unlimited": 5000}.items():
+        spend(app, cost, customer)
+    app.customer("paid", queue="models").add_credit(201, key="payment-1")
+    assert app.store.customers_near_budget("models", 2) == ["acme", "small"]
+    assert app.store.customers_near_budget("unknown", 2) == []
+    with opened(app) as visitor:
+        page = visitor.get("/partitions")
+    assert re.findall(r'code=(\w+)#budgets"', page.body.decode()) == ["acme", "small", "daily", "bolt"]
+    assert "1,200 of 1,000/month 0 0" in text(page)
+
+
+def test_own_budget_of_an_idle_customer_is_listed_without_a_basic_one(app):
+    app.queue("models").configure(partition_budget=None)
+    app.customer("acme", queue="models").configure(budget="100/month")
+    spend(app, 100)
+    with opened(app) as visitor:
+        assert "/partitions?queue=models&code=acme" in links(visitor.get("/partitions"))
+
+
+def test_finding_about_a_spent_budget_has_a_time_and_links_to_the_form(app):
+    app.queue("models").configure(partition_budget="1000/d")
+    spend(app, 1000)
+    enqueue(app, 10)
+    claim(app)
+    with opened(app) as visitor:
+        page = visitor.get("/")
+    assert re.search(r"its budget, 1,000/d; the next one may start at [\w ,]*\d\d:\d\d", text(page))
+    assert b'href="/partitions?queue=models&amp;code=acme#plan"' in page.body

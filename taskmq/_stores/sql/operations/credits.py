@@ -5,6 +5,7 @@ customer's next credit deletes its expired keys.
 """
 
 from collections.abc import Callable, Mapping
+from functools import cache
 
 from taskmq._rules import partition_budget
 from taskmq._rules.budget import Spending
@@ -12,10 +13,12 @@ from taskmq._rules.partition_budget import CREDIT_KEY_LIFETIME, Account
 from taskmq._rules.partition_settings import NO_SETTINGS, apply_declaration
 from taskmq._stores.base import Store
 from taskmq._stores.common.inheritance import inherit_before_change
+from taskmq._stores.common.limit_encoding import budget_in
+from taskmq._stores.common.near_budget import rank_near_budget
 from taskmq._stores.sql.engine import Engine
 from taskmq._stores.sql.operations.locking import locked_queues
 from taskmq._stores.sql.operations.queue_state import QueueState
-from taskmq._stores.sql.rows.partitions import PartitionRow
+from taskmq._stores.sql.rows.partitions import PartitionRow, decode_account, decode_spending
 from taskmq._stores.sql.session import Session
 from taskmq._stores.values.usage import Usage, key_digest
 
@@ -33,6 +36,10 @@ _KEYS = f"SELECT digest, added_at FROM {_OF_CUSTOMER}"
 _CUSTOMERS = f"""
 SELECT code FROM taskmq_flows WHERE {_OF_QUEUE} AND (spending IS NOT NULL OR account IS NOT NULL)
 UNION SELECT code FROM taskmq_credit_keys WHERE namespace=:namespace AND {_OF_QUEUE}
+"""
+_USAGE = f"""
+SELECT code, budget, fixed_budget, account, spending FROM taskmq_flows
+WHERE {_OF_QUEUE} AND (spending IS NOT NULL OR account IS NOT NULL)
 """
 
 Change = Callable[[PartitionRow, int], None]
@@ -65,6 +72,17 @@ class SqlCredits(Store):
     def customers_with_usage(self, queue: str) -> list[str]:
         rows = self._engine.read(lambda queries: queries.query(_CUSTOMERS, name=queue), long=True)
         return sorted(code for (code,) in rows)
+
+    def customers_near_budget(self, queue: str, count: int) -> list[str]:
+        rows, decode_budget = (
+            self._engine.read(lambda queries: queries.query(_USAGE, name=queue), long=True),
+            cache(budget_in),
+        )
+        customers = (
+            (code, decode_budget(budget, fixed_budget), None if account is None else decode_account(account), spending)
+            for code, budget, fixed_budget, account, spending in rows
+        )
+        return rank_near_budget(customers, decode_spending, self.now(), count)
 
     def begin_usage_move(self, queue: str, code: str) -> Usage:
         return self._engine.write(lambda session: _begin_move(session, queue, code))
