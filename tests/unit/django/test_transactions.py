@@ -18,6 +18,7 @@ from taskmq import (
     InvalidArgument,
     MessageConflict,
     QueueFull,
+    RetryLater,
     ScheduleNotFound,
     TaskMQError,
     TaskState,
@@ -162,6 +163,39 @@ def test_id_of_a_deferred_call_with_a_plain_key_is_looked_up(backend, store):
         assert read_ids == [handle.id for handle in handles]
         assert (read_ids[0], read_ids[1]) == (stored.id, read_ids[2])
         assert [handle.duplicate for handle in handles] == [True, False, True, False]
+
+
+@pytest.mark.parametrize(
+    ("change", "key_ttl", "is_duplicate"),
+    [
+        ("cancel", None, False),
+        ("cancel", "7d", True),
+        ("cancel all", "7d", False),
+        ("cancel after an attempt", None, True),
+        ("delete", None, False),
+        ("delete", "7d", True),
+    ],
+)
+def test_read_id_follows_an_earlier_change_of_the_keys_task(backend, change, key_ttl, is_duplicate):
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app, Sandbox(app) as sandbox:
+
+        @app.task(name=f"pay-{uuid.uuid4().hex}", key="payout-7")
+        def pay() -> None:
+            raise InvalidArgument("a permanent failure") if change == "delete" else RetryLater("1h")
+
+        call = pay.using(key_ttl=key_ttl) if key_ttl else pay
+        first = call.enqueue()
+        if change in ("cancel after an attempt", "delete"):
+            sandbox.run(raise_errors=False)
+        with transaction.atomic():
+            actions = {"cancel all": app.tasks().cancel_all, "delete": app.tasks().purge_all}
+            actions.get(change, first.cancel)()
+            handles = [call.enqueue(), call.enqueue()]
+            read_ids = {handle.id for handle in handles}
+        assert read_ids == {handles[0].id}
+        assert handles[0].duplicate is is_duplicate
 
 
 def test_deferred_call_whose_read_id_is_outdated_raises_after_the_other_calls(backend):
