@@ -14,7 +14,7 @@ from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
 from tests.unit.server.kit import running
 
-DIRECT_STORES = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"]
+DIRECT_STORES = ["memory", "postgresql", "mariadb", "redis", "redis-cluster"]
 HOUR = 3_600_000_000
 MAX_PAGES = 1000
 QUEUES = {

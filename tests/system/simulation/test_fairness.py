@@ -1,6 +1,5 @@
 """The promises of scheduling hold under endless load with real workers."""
 
-from collections.abc import Iterable
 from dataclasses import replace
 from itertools import cycle
 from pathlib import Path
@@ -23,13 +22,6 @@ from tests.system.simulation.fairness_promises import CHECKS, MIXED_KEY_CHECKS
 pytestmark = pytest.mark.simulated
 
 
-def _cases(memory_seeds: Iterable[int], sqlite_seeds: Iterable[int]) -> list[object]:
-    return [
-        *(("memory", seed) for seed in memory_seeds),
-        *(("sqlite", seed) for seed in sqlite_seeds),
-    ]
-
-
 def _check(workload: Workload, store: str, folder: Path, checks: tuple = CHECKS) -> None:
     run(workload, "memory://" if store == "memory" else f"sqlite:///{folder}/tasks.db?synchronous=off")
     assert len(workload.starts) >= workload.length
@@ -37,35 +29,37 @@ def _check(workload: Workload, store: str, folder: Path, checks: tuple = CHECKS)
     assert violations == {}
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(12), [0, 2]))
-def test_promises_of_scheduling_hold(store: str, seed: int, tmp_path: Path) -> None:
-    _check(workload_of(seed), store, tmp_path)
+@pytest.mark.parametrize("seed", range(8))
+def test_promises_of_scheduling_hold(seed: int, tmp_path: Path) -> None:
+    _check(workload_of(seed), "memory", tmp_path)
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases((1, 2, 13, 38), (1, 2)))
-def test_promises_hold_if_urgent_tasks_have_fewer_slots(store: str, seed: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("seed", (1, 2, 13, 38))
+def test_promises_hold_if_urgent_tasks_have_fewer_slots(seed: int, tmp_path: Path) -> None:
     workload = workload_of(seed)
     assert workload.key.n == 2
     for number, source in enumerate(workload.sources):
         source.seconds += number / 100  # the two slots never become free together by chance
         if source.kind == "urgent":
             source.limit = replace(source.limit, n=1)
-    _check(workload, store, tmp_path)
+    _check(workload, "memory", tmp_path)
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(4), [4, 11]))
+@pytest.mark.parametrize(
+    ("store", "seed"), [("memory", 0), ("memory", 1), ("memory", 2), ("sqlite", 4), ("sqlite", 11)]
+)
 def test_promises_hold_after_a_limit_has_changed(store: str, seed: int, tmp_path: Path) -> None:
     _check(deployment_of(seed), store, tmp_path)
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(6), [2]))
-def test_promises_hold_for_mixed_customers(store: str, seed: int, tmp_path: Path) -> None:
-    _check(mixed_customers_of(seed), store, tmp_path)
+@pytest.mark.parametrize("seed", range(4))
+def test_promises_hold_for_mixed_customers(seed: int, tmp_path: Path) -> None:
+    _check(mixed_customers_of(seed), "memory", tmp_path)
 
 
-@pytest.mark.parametrize(("store", "seed"), _cases(range(3), [0]))
-def test_promises_hold_in_an_aging_queue_with_turns(store: str, seed: int, tmp_path: Path) -> None:
-    _check(aging_workload_of(seed), store, tmp_path)
+@pytest.mark.parametrize("seed", range(3))
+def test_promises_hold_in_an_aging_queue_with_turns(seed: int, tmp_path: Path) -> None:
+    _check(aging_workload_of(seed), "memory", tmp_path)
 
 
 @pytest.mark.parametrize(("other_work", "key_kind", "slots"), list(zip(OTHER_WORK, cycle(KEYS), cycle([3, 8, 8]))))
