@@ -19,6 +19,7 @@ OTHERS = {
     "queues": "ZSET of the queues by number",
     "lock:<name>": "the holder of a named lock, such as the one for maintenance",
     "budgetconf:<q>": "a copy of a queue's settings that only 3.0 writes. A change of the settings deletes it",
+    "planned:<q>": "the names of the settings in a queue's plan, which only 3.0 and older releases write",
     "writer": "the oldest release that may write to the namespace, such as 400 for 4.0",
     "samples": "samples of the queues' counts, for the dashboard's charts",
     "rebuild": "the token of a rebuild of the tag index that is in progress",
