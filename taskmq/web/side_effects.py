@@ -134,9 +134,9 @@ def describe_side_effects(counts: Counts) -> Iterator[str]:
     """Yield a sentence for each group of side effects. They are true both before and after the action."""
     items = sorted(with_few_names(counts).items(), key=lambda item: not item[0][1])
 
-    def phrases(kind: str, nouns: tuple[str, str], named: str, others: str) -> list[str]:
+    def phrases(kind: str, nouns: tuple[str, str], prefix: str, unnamed_text: str) -> list[str]:
         return [
-            f"{counted(count, *nouns)} {f'{named} {plain(name, MAX_NAME_LENGTH)}' if name else others}"
+            f"{counted(count, *nouns)} {f'{prefix} {plain(name, MAX_NAME_LENGTH)}' if name else unnamed_text}"
             for (item_kind, name), count in items
             if item_kind == kind
         ]

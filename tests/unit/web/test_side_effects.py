@@ -98,15 +98,15 @@ def test_retry_of_a_plain_workflow_takes_one_click(shop):
 
 
 @pytest.mark.parametrize("pace", ["1", "50"])
-@pytest.mark.parametrize(("queue", "count", "others"), [("parts", 6, {"jobs": 3}), ("jobs", 3, {"parts": 6})])
-def test_bulk_retry_names_the_parents_and_the_children(shop, queue, count, others, pace):
+@pytest.mark.parametrize(("queue", "count", "other_counts"), [("parts", 6, {"jobs": 3}), ("jobs", 3, {"parts": 6})])
+def test_bulk_retry_names_the_parents_and_the_children(shop, queue, count, other_counts, pace):
     shop.app.enqueue_many([shop.parent.message() for _ in range(3)])
     shop.run()
     before, preview = states(shop.app), shop.visitor.get(f"/bulk/retry?queue={queue}")
     result = finish(shop.visitor, submit(shop, preview, "bulk/retry", pace=pace))
-    assert retried_counts(shop, before) == {queue: count, **others}
+    assert retried_counts(shop, before) == {queue: count, **other_counts}
     assert (f"Retry {count} tasks" in text(preview), f"Retried {count} tasks" in text(result)) == (True, True)
-    assert named_counts(preview) == named_counts(result) == others
+    assert named_counts(preview) == named_counts(result) == other_counts
 
 
 @pytest.mark.parametrize("pace", ["1", "50"])
