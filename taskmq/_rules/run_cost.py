@@ -63,12 +63,18 @@ NO_REPORTS = Reports()
 
 
 def charge_run(
-    history: History, reports: Reports, outcome: Outcome | None, *, has_worked: bool = False
+    history: History,
+    reports: Reports,
+    outcome: Outcome | None,
+    *,
+    has_worked: bool = False,
+    is_interrupted: bool = False,
 ) -> tuple[RunCost, History]:
     """Return the cost of a run, and the history for the next one.
 
     ``outcome`` is None if the run was stopped or has not ended. ``has_worked`` says whether the run has finished a
-    checkpoint or moved a cursor.
+    checkpoint or moved a cursor. ``is_interrupted`` says whether it waits for the next try of a checkpoint, or was
+    handed back by a worker that shuts down.
     """
     if reports.total is not None:
         has_cost = reports.total > 0
@@ -82,7 +88,9 @@ def charge_run(
     has_only_waited = isinstance(outcome, Suspend | DeferLimit) and not has_worked
     key_pays = not (has_only_waited or (has_ended_normally and history.has_had_cost))
     owes_estimate = not (history.has_had_cost or history.has_paid_estimate)
-    customer_pays = owes_estimate and (is_done or (has_ended_normally and has_worked))
+    # An interruption can precede the paid call. Its estimate could use up the plan, and the task would not run again.
+    has_chosen_to_wait = has_ended_normally and not (is_interrupted or isinstance(outcome, DeferLimit))
+    customer_pays = owes_estimate and (is_done or (has_chosen_to_wait and has_worked))
     cost = RunCost(key_estimates=key_pays + reports.unreported_tries, customer_estimates=int(customer_pays))
     return cost, msgspec.structs.replace(history, has_paid_estimate=True) if customer_pays else history
 

@@ -3,7 +3,7 @@
 import logging
 from functools import partial
 
-from taskmq._jobs.long_tasks.journal import Journal
+from taskmq._jobs.long_tasks.journal import HAND_BACK, Journal
 from taskmq._jobs.long_tasks.runtime import Runtime
 from taskmq._model.message import Delivery
 from taskmq._rules.run_cost import (
@@ -17,9 +17,9 @@ from taskmq._rules.run_cost import (
     record_text,
 )
 from taskmq._worker.core.attempt import Execution, Steps
-from taskmq._worker.execution.long_tasks import call_store
+from taskmq._worker.execution.long_tasks import call_store, next_try
 from taskmq.errors import LeaseLost, TaskMQError
-from taskmq.outcome import Ack, Await, Defer, Outcome
+from taskmq.outcome import Ack, Await, Defer, Outcome, Suspend
 
 log = logging.getLogger("taskmq.worker")
 
@@ -42,11 +42,17 @@ def charge_attempt(runtime: Runtime, attempt: Execution, ended: Outcome) -> Step
         except TaskMQError as error:  # assume what is safe for both the customer and the key, and store nothing
             _warn(delivery, "read", error)
             history, needs_history = History(has_paid_estimate=reports.total is None), False
-    cost, next_history = charge_run(history, reports, outcome, has_worked=has_worked)
+    is_interrupted = journal is not None and _is_interrupted(journal, ended)
+    cost, next_history = charge_run(history, reports, outcome, has_worked=has_worked, is_interrupted=is_interrupted)
     stored_history = history if journal is None or journal.cost_record is None else journal.cost_record.history
     if needs_history and next_history != stored_history and not isinstance(ended, Ack | Await) and not access.lost:
         yield from call_store(partial(_store_record, access, CostRecord(delivery.epoch, cost, next_history)))
     delivery._cost = cost
+
+
+def _is_interrupted(journal: Journal, ended: Outcome) -> bool:
+    """Return whether the task was handed back, or waits for the next try of a checkpoint."""
+    return HAND_BACK in journal.suspension or (isinstance(ended, Suspend) and next_try(journal, ended) is not None)
 
 
 def _store_record(journal: Journal, record: CostRecord) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -155,6 +156,53 @@ def test_handler_is_charged(handler: Callable[[Context], None], customer_pays: i
 @pytest.mark.parametrize(("handler", "pays"), [(five_checkpoints, 5000), (mail_and_an_approval_and_a_call, 1000)])
 def test_customer_pays_the_same_with_replay(handler: Callable[[Context], None], pays: int) -> None:
     assert _run(handler, replay=True)[:2] == (TaskState.SUCCEEDED, pays)
+
+
+@pytest.mark.parametrize("has_report", [True, False], ids=["report", "no report"])
+@pytest.mark.parametrize("error", [Defer(5, limit=True), ConnectionError(), None], ids=["429", "outage", "shutdown"])
+def test_interruption_after_a_free_checkpoint_does_not_use_up_the_plan(
+    error: BaseException | None, has_report: bool
+) -> None:
+    """The estimate is above the customer's allowance, so paying it would stop the task for the rest of the month."""
+    queues = {"default": QueueConfig(partition_budget="1400/month")}
+    app = App("memory://", queues=queues, limits={"llm": {"budget": "1000000/d"}})
+
+    def call_model() -> None:
+        if current().epoch == 1 and error is not None:
+            raise error
+        if has_report:
+            current().add_cost(300)
+
+    @app.task(partition="acme", limit=Limit("llm", cost=1500))
+    def answer() -> int:
+        task = current()
+        assert task._runtime is not None
+        task._runtime.draining = False
+        task.checkpoint("documents", int)
+        task._runtime.draining = error is None and task.epoch == 1
+        task.using(retry=Retry(max_attempts=2, backoff="fixed", base=30)).checkpoint("answer", call_model)
+        return task.epoch
+
+    with Sandbox(app, now=datetime(2027, 1, 10, tzinfo=UTC)) as sandbox:
+        handle = answer.enqueue()
+        sandbox.run("1m")
+        (usage,) = app.customer("acme", queue="default").info()
+        assert (handle.state(), usage.spent) == (TaskState.SUCCEEDED, 300 if has_report else 1500)
+        assert handle.result() == 2
+
+
+def test_customer_pays_an_unreported_checkpoint_that_was_retried_when_its_wait_begins() -> None:
+    errors = [ValueError()]
+
+    def draft() -> None:
+        if errors:
+            raise errors.pop()
+
+    def handler(task: Context) -> None:
+        task.using(retry=RETRY).checkpoint("draft", draft)
+        task.receive("approval")
+
+    assert _run(handler)[:2] == (TaskState.RETRYING, 1500)
 
 
 @pytest.mark.parametrize("first_method", ["report_cost", "add_cost"])
