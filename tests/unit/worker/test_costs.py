@@ -289,3 +289,26 @@ def test_settlement_with_a_cost_can_be_posted_for_another_worker() -> None:
         outcome = Executor(app, asyncio.get_running_loop).run(delivery)
     request = _encode_request([Settlement(delivery, outcome, 0, delivery._cost)], claim)
     assert _decode_request(request or "").items[0].run_cost == RunCost.of(5000)
+
+
+@pytest.mark.parametrize("route", ["every", "declare"])
+def test_worker_rejects_a_declared_schedule_with_a_misspelled_key(route):
+    with App("memory://", limits={"llm": {"budget": "100/m"}}) as app:
+        ask = app.task(name="ask", limit=Limit("lml", cost=5))(lambda: None)
+        if route == "every":
+            app.every("1d", name="nightly")(ask)
+        else:
+            app.declare("nightly", ask.message(), every="1d")
+        with pytest.raises(InvalidArgument, match=r"'nightly'.*'lml'"):
+            app.worker().start()
+        assert app.store.schedules(["nightly"]) == []
+
+
+def test_declared_schedules_get_their_numbers_from_the_app_or_an_operator():
+    limits = {"app": Limit("llm", cost=5), "lowered": Limit("llm", cost=101), "operator": Limit("search", cost=5)}
+    with App("memory://", limits={"llm": {"budget": "100/m"}}) as app:
+        app.limit("search").configure(budget="100/m")
+        for name, limit in limits.items():
+            app.every("1d")(app.task(name=name, limit=limit)(lambda: None))
+        with app.worker():
+            assert {row.name for row in app.store.schedules(list(limits))} == limits.keys()
