@@ -22,7 +22,12 @@ HAS_REPORTED_COST = "task:has-reported"
 
 
 class History(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What the earlier runs of a task have left: the largest repeatable sum, and two facts for its estimate."""
+    """The costs of a task's earlier runs.
+
+    * ``max_repeatable``: The largest repeatable sum that one of those runs has reported.
+    * ``has_had_cost``: Whether one of them has reported a cost above 0.
+    * ``has_paid_estimate``: Whether the customer has paid the estimate, which a later cost above 0 refunds.
+    """
 
     max_repeatable: int = 0
     has_had_cost: bool = False

@@ -15,8 +15,8 @@ from taskmq.errors import InvalidArgument
 class Meter:
     """The reports of one run, whose threads may make them at the same time.
 
-    After each change, the delivery has what the run costs if it is killed or abandoned now. ``checkpoints`` are the
-    names of the checkpoints around a report, outermost first.
+    After each change, ``Delivery._cost`` is the charge that applies if the run is killed or abandoned now.
+    ``checkpoints`` are the names of the checkpoints around a report, outermost first.
     """
 
     __slots__ = (
@@ -70,8 +70,8 @@ class Meter:
             self.reports = replace(self.reports, unreported_tries=self.reports.unreported_tries + 1)
             self._publish()
 
-    def note_stored(self, repeatable: int) -> None:
-        """Record that the next run will know of this repeatable sum."""
+    def record_stored_repeatable(self, repeatable: int) -> None:
+        """Record that the store has this repeatable sum, so the next run will not charge the customer for it."""
         with self._lock:
             self._stored_repeatable = repeatable
             self._publish()

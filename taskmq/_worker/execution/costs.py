@@ -32,11 +32,11 @@ def charge_attempt(runtime: Runtime, attempt: Execution, ended: Outcome) -> Step
         return  # a dead child process has left its cost, or there is nothing to pay
     outcome = ended if attempt.stop is None else None
     has_worked = journal is not None and journal.has_worked
-    is_unread = delivery.epoch > 1 and (journal is None or not journal.is_loaded)
+    has_unread_history = delivery.epoch > 1 and (journal is None or not journal.is_loaded)
     # The history matters only for an estimate or a repeatable cost, and a failure without a report does not change it.
     needs_history = delivery._has_estimate or bool(reports.repeatable and (delivery.limit_key or delivery._customer))
     access = journal or Journal(runtime, delivery)
-    if needs_history and is_unread and (reports.total or isinstance(outcome, Ack | Defer)):
+    if needs_history and has_unread_history and (reports.total or isinstance(outcome, Ack | Defer)):
         try:
             history = history_in((yield from call_store(partial(access.read, None))))
         except TaskMQError as error:  # assume what is safe for both the customer and the key, and store nothing

@@ -235,7 +235,7 @@ def test_interrupted_run_leaves_an_unstored_repeatable_cost_to_the_next_run() ->
     meter.add(100, ["answer"], is_repeatable=False)
     meter.add(70, [], is_repeatable=True)
     assert delivery._cost == RunCost(key_amount=170, customer_amount=100)
-    meter.note_stored(70)
+    meter.record_stored_repeatable(70)
     assert delivery._cost == RunCost.of(170)
 
 
