@@ -34,7 +34,7 @@ def test_promises_of_scheduling_hold(seed: int, tmp_path: Path) -> None:
     _check(workload_of(seed), "memory", tmp_path)
 
 
-@pytest.mark.parametrize("seed", (1, 2, 13, 38))
+@pytest.mark.parametrize("seed", [1, 2, 13, 38])
 def test_promises_hold_if_urgent_tasks_have_fewer_slots(seed: int, tmp_path: Path) -> None:
     workload = workload_of(seed)
     assert workload.key.n == 2
