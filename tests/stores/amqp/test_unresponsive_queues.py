@@ -137,8 +137,8 @@ def test_drain_waits_for_a_shard_that_stops_responding(open_app, other_handler):
         until(lambda: sum(len(buffer.messages) for buffer in list(shard.buffers.values())) == PREFETCH_LIMIT)
         with suspend_queues(shard.name):
             may_finish.set()
-            until(lambda: len(started) == PREFETCH_LIMIT - bool(other_handler))
             assert not worker.drain(timeout=2)
+            assert started == [0]  # the broker has not stored its acknowledgement
         assert worker.drain(timeout=60)
         assert started == numbers
         stack.close()

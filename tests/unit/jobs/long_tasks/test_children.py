@@ -65,7 +65,7 @@ def test_unsuccessful_child_raises_task_failed_in_every_run(app, quote, state):
     @app.task
     def parent():
         runs.append(1)
-        delayed = quote.using(delay="2h", deadline="1h") if state == "EXPIRED" else quote.using(delay="1h")
+        delayed = quote.using(queue="paused", deadline="1h") if state == "EXPIRED" else quote.using(delay="1h")
         child = current().spawn("child", delayed.message(-1))
         with pytest.raises(TaskFailed) as raised:
             current().result(child)
@@ -73,6 +73,7 @@ def test_unsuccessful_child_raises_task_failed_in_every_run(app, quote, state):
         return raised.value.state
 
     with Sandbox(app) as tasks:
+        app.queue("paused").pause()
         handle = parent.enqueue()
         tasks.run("30m")
         assert (handle.status().waiting_for, len(runs)) == (["child"], 1)
