@@ -1,4 +1,4 @@
-"""A worker refuses to start alongside a worker before 2.0."""
+"""A worker refuses to start alongside a worker before 3.0."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -20,7 +20,7 @@ def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
         yield app
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "1.6.0"])
+@pytest.mark.parametrize("version", ["0.1.0", "1.6.0", "2.0.0"])
 def test_worker_starts_only_after_the_old_worker_has_stopped(app: App, version: str) -> None:
     @app.task
     def answer() -> int:
@@ -28,7 +28,7 @@ def test_worker_starts_only_after_the_old_worker_has_stopped(app: App, version: 
 
     handle = answer.enqueue()
     app.store.heartbeat(replace(OTHER, version=version), HOUR)
-    with pytest.raises(ConfigError, match=f"worker w1 on web-3 runs taskmq {version}, .*stop all workers before 2.0"):
+    with pytest.raises(ConfigError, match=f"worker w1 on web-3 runs taskmq {version}, .*stop all workers before 3.0"):
         app.worker().start()
     assert [worker.id for worker in app.workers()] == ["w1"]
     assert handle.status().attempt == 0
@@ -37,7 +37,7 @@ def test_worker_starts_only_after_the_old_worker_has_stopped(app: App, version: 
         assert handle.result(timeout=30) == 42
 
 
-@pytest.mark.parametrize("version", ["2.0.0", "3.0.0", "10.1.0"])
+@pytest.mark.parametrize("version", ["3.0.0", "4.0.0", "10.1.0"])
 def test_later_worker_is_no_obstacle(app: App, version: str) -> None:
     app.store.heartbeat(replace(OTHER, version=version), HOUR)
     with app.worker(queues=["default"]):

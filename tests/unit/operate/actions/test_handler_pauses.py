@@ -21,7 +21,7 @@ from tests.stores.factories import URLS, WITH_CLUSTER
 from tests.support.waiting import until
 
 WORKER = WorkerInfo(
-    id="new-1", host="h", pid=1, queues=["default"], pool="solo", concurrency=1, version="2.0.0", started_at=0
+    id="new-1", host="h", pid=1, queues=["default"], pool="solo", concurrency=1, version="3.0.0", started_at=0
 )
 HOUR = 3_600_000_000
 
