@@ -21,7 +21,6 @@ OTHERS = {
     "budgetconf:<q>": "a copy of a queue's settings that only 3.0 writes. A change of the settings deletes it",
     "planned:<q>": "the names of the settings in a queue's plan, which only 3.0 and older releases write",
     "writer": "the oldest release that may write to the namespace, such as 400 for 4.0",
-    "planned:<q>": "the names of a plan's settings, which only releases up to 3.0 write and read",
     "samples": "samples of the queues' counts, for the dashboard's charts",
     "rebuild": "the token of a rebuild of the tag index that is in progress",
 }
