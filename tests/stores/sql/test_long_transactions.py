@@ -13,7 +13,8 @@ from taskmq import App, InvalidArgument, QueueFull, TaskMQError
 from taskmq._stores.base import Maintain
 from taskmq._stores.registry import open_schema
 from taskmq._stores.sql.mysql import user_transaction as mysql_transaction
-from taskmq._stores.sql.postgresql.user_transaction import MAX_SAVEPOINTS
+from taskmq._stores.sql.postgresql import statements
+from taskmq._stores.sql.postgresql.append_function import MAX_SAVEPOINTS
 from tests.stores.sql.fleet_kit import while_locked
 from tests.stores.sql.helpers import work_off
 from tests.stores.sql.shared_database import SharedDatabase
@@ -156,6 +157,34 @@ def test_failed_write_aborts_only_a_long_transaction(db):
         handle = db.send.using(connection=connection).enqueue()
         connection.commit()
     assert list(work_off(db.store)) == [handle.id]
+
+
+@on_postgresql
+def test_timeout_of_the_wait_for_a_guard_leaves_a_long_transaction_usable(db):
+    db.ref("other").enqueue()
+    with db.user() as deleter, db.user() as connection:
+        task_ids = make_long(db, connection)
+        deleter.execute(statements.GUARD, (["default:other"],))
+        execute(connection, "SET lock_timeout='10ms'")
+        with pytest.raises(TaskMQError, match="lock timeout"):
+            db.ref("other").using(connection=connection).enqueue()
+        connection.commit()
+    assert list(work_off(db.store)) == task_ids
+
+
+@on_postgresql
+def test_enqueues_work_before_the_migration_has_added_the_function(db):
+    with db.user() as connection:
+        connection.execute("DROP FUNCTION taskmq_append")
+        connection.commit()
+        try:
+            task_ids = make_long(db, connection) + make_long(db, connection)
+            connection.commit()
+        finally:
+            connection.rollback()
+            steps = open_schema(db.side.url(db.schema_name)).up()
+    assert steps == ["add taskmq_append"]
+    assert list(work_off(db.store)) == task_ids
 
 
 def test_open_transactions_count_towards_max_queued_and_block_no_other_call(db):
