@@ -47,6 +47,7 @@ def test_alias_opens_the_same_database(scheme: str, options: str, tmp_path: Path
 def test_options_of_asyncpg_and_poolers_are_translated() -> None:
     settings = Settings("postgresql://db.example.com/shop?ssl=verify-full&pgbouncer=true")
     assert (settings.parameters["sslmode"], settings.prepared) == ("verify-full", False)
+    assert Settings("postgresql://db.example.com/shop?pgbouncer=false&statement_cache_size=100").prepared is None
     assert Settings("postgresql://db.example.com/shop?ssl=true").parameters["sslmode"] == "require"
 
 

@@ -2,6 +2,7 @@
 
 import atexit
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -30,6 +31,7 @@ default_pool_size = {pool}
 max_client_conn = 200
 ignore_startup_parameters = extra_float_digits{ignored}
 server_round_robin = {rotates:d}
+{statements}
 """
 
 
@@ -41,13 +43,19 @@ class Pgbouncer:
     """A PgBouncer on a unix socket in a private folder. Each test location on the server is a database here.
 
     With ``deaf``, it ignores a client's startup settings instead of rejecting the client. With ``rotates``, each
-    transaction gets another session, as it does under load.
+    transaction gets another session, as it does under load. A PgBouncer of version 1.21 or newer keeps prepared
+    statements unless ``max_statements`` is 0.
     """
 
-    def __init__(self, server: PostgresServer, *, deaf: bool = False, rotates: bool = False) -> None:
+    def __init__(
+        self, server: PostgresServer, *, deaf: bool = False, rotates: bool = False, max_statements: int = 200
+    ) -> None:
         program = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
         if program is None:
             skip_or_fail("pgbouncer", "apt-get install pgbouncer")
+        version = re.search(r"(\d+)\.(\d+)", subprocess.check_output([program, "--version"], text=True))
+        has_setting = tuple(map(int, version.groups())) >= (1, 21)
+        self.keeps_statements = has_setting and max_statements > 0
         self.server = server
         self._owner = os.getpid()
         self.folder = tempfile.mkdtemp(prefix="taskmq-pool-")
@@ -56,23 +64,34 @@ class Pgbouncer:
         databases = "\n".join(_DATABASE.format(schema=schema, server=server.folder) for schema in schemas)
         ignored = ",options" if deaf else ""
         settings.write_text(
-            _SETTINGS.format(databases=databases, folder=self.folder, pool=POOL, ignored=ignored, rotates=rotates)
+            _SETTINGS.format(
+                databases=databases,
+                folder=self.folder,
+                pool=POOL,
+                ignored=ignored,
+                rotates=rotates,
+                statements=f"max_prepared_statements = {max_statements}" if has_setting else "",
+            )
         )
         user = unprivileged()
         if user:
             shutil.chown(self.folder, user["user"], user["group"])
             os.chmod(self.folder, 0o755)
+        self._command = [program, str(settings)]
+        self._start()
+        atexit.register(self.stop)
+
+    def _start(self) -> None:
         with Path(self.folder, "log").open("ab") as out:
             self._process = GuardedProcess(
-                [program, str(settings)],
+                self._command,
                 self.folder,
                 stdout=out,
                 stderr=out,
                 stdin=subprocess.DEVNULL,
                 cwd="/",
-                **user,
+                **unprivileged(),
             )
-        atexit.register(self.stop)
         end = time.monotonic() + TIMEOUT
         while not self._accepts():
             if self._process.poll() is not None or time.monotonic() > end:
@@ -88,6 +107,12 @@ class Pgbouncer:
         """A URL of a place on the server, by way of the pooler."""
         options = "".join(f"&{name}={quote(value)}" for name, value in parameters.items())
         return f"postgresql://postgres@/{schema}?host={quote(self.folder)}&port=6432{options}"
+
+    def restart(self) -> None:
+        """Kill the pooler, and start another at the same address."""
+        self._process.kill()
+        self._process.wait(TIMEOUT)
+        self._start()
 
     def stop(self) -> None:
         """End it and remove its folder. Not in a forked child: it is not its pooler."""

@@ -95,7 +95,7 @@ def test_waiter_sleeps_although_a_full_queue_has_a_due_task(producer, monkeypatc
 def test_task_without_a_notification_suppresses_no_other(producer, url, count_notifications):
     assert count_notifications() == 1
     claim(producer)
-    with closing(open_store(f"{url}&prepared=off")) as silent_producer:
+    with closing(open_store(f"{url}&listen=off")) as silent_producer:
         enqueue_all(silent_producer, message("q", "a"))
     assert count_notifications() == 1
 

@@ -129,7 +129,7 @@ def behind_pgbouncer(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
         schema = server.place(str(folder))
         pooler = Pgbouncer(server)
         stack.callback(pooler.stop)
-        yield Place(pooler.url(schema, prepared="off"), Restart(partial(server.halt, crash=True), server.start))
+        yield Place(pooler.url(schema), Restart(partial(server.halt, crash=True), server.start))
 
 
 @contextmanager
