@@ -21,23 +21,20 @@ class Row(NamedTuple):
     order: str
     key: str
     hook: str
-    schedule: str
     retry: str
 
 
 TABLE = {
-    "fails": Row("is held", "is kept", "dead", "continues", "yes"),
-    "fails in an order until its time is up": Row("is held", "is kept", "dead", "continues", "yes"),
-    "fails, and its failed(…) step begins": Row("is held", "is kept", "dead", "continues", "by id"),
-    "fails, and is skipped": Row("continues", "is kept", "dead", "continues", "by id"),
-    "fails, and is replaced": Row("continues", "is taken over", "dead", "continues", "no"),
-    "fails, and a newer debounced call supersedes it": Row("continues", "is taken over", "dead", "continues", "no"),
-    "fails, and is deleted or erased": Row("continues", "is freed", "dead", "continues", "no"),
-    "is skipped while it waits": Row("continues", "is kept", "aborted", "continues", "by id"),
-    "expires, or is cancelled or purged, before its first start": Row(
-        "continues", "is freed", "aborted", "continues", "no"
-    ),
-    "expires, or is cancelled or purged, after a start": Row("continues", "is kept", "aborted", "continues", "no"),
+    "fails": Row("is held", "is kept", "dead", "yes"),
+    "fails in an order until its time is up": Row("is held", "is kept", "dead", "yes"),
+    "fails, and its failed(…) step begins": Row("is held", "is kept", "dead", "by id"),
+    "fails, and is skipped": Row("continues", "is kept", "dead", "by id"),
+    "fails, and is replaced": Row("continues", "is taken over", "dead", "no"),
+    "fails, and a newer debounced call supersedes it": Row("continues", "is taken over", "dead", "no"),
+    "fails, and is deleted or erased": Row("continues", "is freed", "dead", "no"),
+    "is skipped while it waits": Row("continues", "is kept", "aborted", "by id"),
+    "expires, or is cancelled or purged, before its first start": Row("continues", "is freed", "aborted", "no"),
+    "expires, or is cancelled or purged, after a start": Row("continues", "is kept", "aborted", "no"),
 }
 FAILS, OUT_OF_TIME, COMPENSATED, SKIPPED, REPLACED, SUPERSEDED, DELETED, UNSTARTED_SKIP, UNSTARTED, STARTED = TABLE
 ENDINGS = {
@@ -202,11 +199,11 @@ def test_schedule_continues_after_an_ending(ending, role):
         app.queue("parts").resume()
         sandbox.run("1h", raise_errors=False)
         run_count = sum(task.args == ["pack"] for task in app.tasks(handler="pack") if task.id != tasks[0].id)
-        assert run_count == (TABLE[ENDINGS[ending]].schedule == "continues")
+        assert run_count == 1
 
 
 def test_manual_has_the_same_table():
-    page = (Path(__file__).parents[4] / "docs/guides/retries.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/reference/failure-rules.md").read_text()
     lines = re.search(r"\| The task \| Its order .*?\n\n", page, re.DOTALL)[0].strip().splitlines()[2:]
     rows = [[cell.strip().replace("`", "") for cell in line.strip("|").split("|")] for line in lines]
     assert {name: Row(*cells) for name, *cells in rows} == TABLE
