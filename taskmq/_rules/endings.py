@@ -1,4 +1,6 @@
-"""What the unsuccessful end of a task does to its order, its key, its hooks and a later retry (model.md §2).
+"""Decide whether a failed, cancelled or expired task stops its order, frees its key or can be retried (model.md §2).
+
+The same rules say which hook is called. A failed task *holds* its order if the order's later tasks must wait for it.
 
 The inputs are stored with the task or its workflow, so no answer changes when another record is deleted. A schedule
 waits only for unfinished runs, so an ending stops a schedule only by holding the order of its runs.

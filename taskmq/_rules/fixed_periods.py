@@ -1,4 +1,7 @@
-"""The fixed periods of a customer's budget (model.md §6). ``lua/include/fixed_periods.lua`` is a port."""
+"""Compute when a customer's budget resets, if it has fixed periods such as months (model.md §6).
+
+``lua/include/fixed_periods.lua`` is a port.
+"""
 
 import calendar
 from datetime import UTC, datetime, timedelta

@@ -1,4 +1,7 @@
-"""What the key and the customer of a task pay for one run (model.md §8).
+"""Decide what one call of a handler costs the budgets of its limit key and its customer (model.md §8).
+
+A *run* is one such call, which ends when the handler returns, raises or is suspended. The task's ``Limit`` has an
+estimate of its cost, and the handler can report what it has really spent.
 
 Where taskmq cannot know a cost, the key errs high and the customer errs low. Only workers apply these rules, so they
 have no port to Lua. A store gets the result with the settlement. After a crash, it reads the last result from the

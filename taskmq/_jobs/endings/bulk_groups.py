@@ -1,4 +1,8 @@
-"""The groups of failed tasks that a bulk retry leaves out, unless it names a handler and includes them."""
+"""Name and check the values of ``failed retry --all --include``, such as ``skipped``.
+
+A bulk retry leaves out the failed tasks whose retry could do harm (bulk_exclusions.py). Each *group* stands for one
+reason. An operator who selects a single handler can include the tasks of a group.
+"""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,8 @@
-"""Find a failed step's *follow-up steps*: those after ``failed(…)`` or ``ended(…)``, also through blocked steps."""
+"""Find the steps that react to a step's failure, such as the refund after a failed booking.
+
+These *follow-up steps* depend on the failed step through ``failed(…)`` or ``ended(…)``, or in the same way on a step
+that the failure keeps from running. A *stage* is a group of steps with equal dependencies.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable

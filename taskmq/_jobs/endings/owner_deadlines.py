@@ -1,6 +1,7 @@
-"""Find a failing step or child whose job would expire before the retry, which would let an order pass the failure.
+"""Find a failing step or child whose next attempt would come after the deadline of its ordered job.
 
-Such a task fails instead of being retried, so that its job fails in time and holds the order (model.md §2).
+The job would expire meanwhile, and its order would continue as if nothing had failed. Such a task therefore fails
+instead of being retried, so that its job fails in time and stops the order (model.md §2).
 """
 
 from collections.abc import Sequence

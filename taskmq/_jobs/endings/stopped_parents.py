@@ -1,4 +1,7 @@
-"""Find the parents that a bulk retry restarts with their children, whatever their own handler, queue or customer."""
+"""Find the parents that have failed only because of their children, so that a bulk retry restarts them too.
+
+Such a parent is included even if the retry's filters exclude its handler, queue or customer.
+"""
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
