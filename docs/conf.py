@@ -13,6 +13,7 @@ import taskmq
 sys.path.insert(0, str(Path(__file__).parent))
 
 from commands import reference
+from option_entries import describe_options, link_classes
 from store import tables
 
 gc.set_threshold(100_000)  # Sphinx keeps millions of nodes, which the default threshold scans again and again
@@ -48,7 +49,9 @@ def setup(app: Sphinx) -> None:
     app.connect("source-read", fill_in)
     app.connect("source-read", convert_warnings)
     app.connect("source-read", convert_links)
+    app.connect("autodoc-process-docstring", describe_options, priority=400)  # before napoleon converts "Args:"
     app.connect("autodoc-process-docstring", make_lists)
+    app.connect("autodoc-process-docstring", link_classes)
 
 
 def fill_in(app: Sphinx, page: str, source: list[str]) -> None:
