@@ -32,8 +32,9 @@ def run(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 def test_the_code_works_when_pasted(shop: Path) -> None:
     ran = run(shop, "shop.py")
     assert ran.returncode == 0, ran.stderr
-    assert [stderr_line for stderr_line in ran.stderr.splitlines() if "TASKMQ_URL is not set" not in stderr_line] == []
-    assert [ran.stdout] == re.findall(r"```text\n(.*?)```", README, re.DOTALL)
+    assert [ran.stderr.replace(str(shop.resolve()), "…") + ran.stdout] == re.findall(
+        r"```text\n(.*?)```", README, re.DOTALL
+    )
 
 
 def test_why_prints_what_the_page_shows(shop: Path) -> None:
@@ -41,8 +42,9 @@ def test_why_prints_what_the_page_shows(shop: Path) -> None:
     lines = re.findall(r"```console\n(.*?)```", README, re.DOTALL)[0].splitlines()
     script = "\n".join(line.removeprefix("$ ") for line in lines if line.startswith("$ "))
     function = f'taskmq() {{ PYTHONPATH={ROOT} {sys.executable} -m taskmq "$@"; }}'
-    output = subprocess.check_output(["bash", "-ec", f"{function}\n{script}"], cwd=shop, env={}, text=True)
-    assert output.splitlines()[-2:] == [line for line in lines if not line.startswith("$ ")]
+    command_line = ["bash", "-ec", f"{function}\n{script}"]
+    output = subprocess.check_output(command_line, cwd=shop, env={}, stderr=subprocess.STDOUT, text=True)
+    assert output.splitlines() == [line for line in lines if not line.startswith("$ ")]
 
 
 def test_the_make_targets_exist() -> None:
