@@ -1,17 +1,10 @@
-"""The cells in which a route raises or differs on purpose. In all others, a task behaves as after a direct call.
+"""The cells in which a route raises or differs on purpose. In all others, a task behaves as after a direct call."""
 
-Run ``python -m tests.system.routes.differences`` to write them to the manual.
-"""
-
-import re
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from taskmq import TaskState
 from tests.system.routes import routes, rules
 from tests.system.routes.rules import SECRET
-
-PAGE = Path(__file__).parents[3] / "docs/reference/routes.md"
 
 
 class Raises(NamedTuple):
@@ -126,22 +119,3 @@ PASSING_ROUTES = {
     routes.Schedule: "a tick is no call, and joins its order when a worker creates it",
 }
 """The routes whose tasks can pass an earlier inbox row."""
-
-
-def with_current_table(page: str) -> str:
-    lines = ["| Route | Rule | Difference |", "|---|---|---|"]
-    for difference in DIFFERENCES:
-        names = [", ".join(kind.__doc__ for kind in kinds) for kinds in (difference.routes, difference.observations)]
-        lines.append(f"| {' | '.join([*names, difference.reason])} |")
-    route_names, rule_names = (", ".join(kind.__doc__ for kind in kinds) for kinds in (routes.ROUTES, rules.RULES))
-    text = "\n".join([f"* **Routes:** {route_names}.", f"* **Rules:** {rule_names}.", "", *lines])
-    return re.sub(
-        r"(generated .*? -->\n).*(<!-- end -->)",
-        lambda match: f"{match[1]}\n{text}\n\n{match[2]}",
-        page,
-        flags=re.DOTALL,
-    )
-
-
-if __name__ == "__main__":
-    PAGE.write_text(with_current_table(PAGE.read_text()))

@@ -64,7 +64,7 @@ class Site(ExitStack):
 
 
 class Route:
-    """The docstring of a subclass is its name in the manual. ``send`` raises what the user's call raises."""
+    """One way to send a task. ``send`` raises what the user's call raises."""
 
     needs_sql = False
     shares_store = True

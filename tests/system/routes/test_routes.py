@@ -195,8 +195,3 @@ def test_every_module_that_stores_tasks_has_a_route():
     }
     assert modules == ENTRY_POINTS.keys()
     assert {*ENTRY_POINTS.values(), *ROUTE_FOLDERS.values()} <= {route.__name__ for route in ROUTES}
-
-
-def test_table_of_the_manual_is_current():
-    text = differences.PAGE.read_text()
-    assert text == differences.with_current_table(text), "run: python -m tests.system.routes.differences"
