@@ -12,35 +12,46 @@ from bench.report.tables import format_table, read_cells
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS, PAGE = ROOT / "bench/results.md", ROOT / "docs/reference/benchmarks.md"
 STORES = ("SQLite", "Redis", "PostgreSQL", "MariaDB")
+ALL_STORES = (*STORES, "RabbitMQ")
 SAME_WORK = " with the same work"
 
 TEXT = """\
 # Benchmarks
 
-The first table shows how fast taskmq is on a real disk. In the others, the files of PostgreSQL and MariaDB are in
-memory, and Redis has no persistence. Compare figures only within one table.
+The first table answers how fast one queue is on each store. The later ones answer other questions with other workloads,
+so compare figures only within one row of the first table, or within one later table.
 
-The producers, the workers and the store shared two cores, with {versions}.
-[All results](../../bench/results.md) has the other tables, the ranges and the method.
+The producers, the workers and the store shared two cores, with {versions}. Unless a method names the
+disk, the files of PostgreSQL and MariaDB were in memory, and Redis had no persistence.
+[All results](../../bench/results.md) has the other tables and the ranges.
 
 ## Highest rates
 
-*How many tasks can one queue run?* {highest_method}
-In the second row, each task belongs to one of 1,000 customers, and has an order and a limit
-(`python -m bench.fleet --durable`).
+*How many tasks can one queue run?* Plan with the first two rows, which cover a task's whole path. The other rows
+measure one part of that path. An empty cell was not measured.
 
 {highest}
 
-Redis is the fastest store. The producers use much of the CPU time here, which hides a part of the cost of customers.
-A worker on a backlog loses [about half](../../bench/results.md#ordered-partitions) of its rate to
-orders, and [a saturated queue](../../bench/results.md#the-ceiling-of-one-queue) can lose more.
-For higher rates, enqueue in batches and [use several queues](../operation/capacity.md#many-customers-on-one-queue).
+Redis is the fastest store in every row. For higher rates, enqueue in batches and
+[use several queues](../operation/capacity.md#many-customers-on-one-queue). These are the methods of the rows:
+
+* **Plain tasks** (`python -m bench.fleet --durable`). {highest_method}
+* **Customers' tasks** are measured in the same way, but each task belongs to one of 1,000 customers, and has an order
+  and a limit. The producers use much of the CPU time here, which hides a part of that cost. A worker on a backlog loses
+  [about half](../../bench/results.md#ordered-partitions) of its rate to orders, and
+  [a saturated queue](../../bench/results.md#the-ceiling-of-one-queue) can lose more.
+* **Enqueueing alone** (`python -m bench.comparison.others`). One producer calls `enqueue()` in a loop. SQLite flushes
+  each commit to disk, and RabbitMQ has quorum queues and publisher confirms.
+* **A worker alone** (the same command). One worker with its default settings runs a backlog of handlers that do
+  nothing. SQLite has `synchronous=normal`.
+* **A single order** (`python -m bench.throughput.ordered`). All tasks have the same `ordered_by` value, so each starts
+  only after the outcome of the previous one is stored.
 
 ## Floods
 
 *How long does a small customer wait for a large one?* A large customer has 20,000 tasks of 100 ms, and the
-workers have 16 slots. In a first-in, first-out queue, the small customer would wait for two minutes.
-The table has its longest wait (`python -m bench.floods`).
+workers have 16 slots. By calculation, the small customer would wait for two minutes in a first-in, first-out queue.
+The table has its longest wait with taskmq (`python -m bench.floods`).
 
 {floods}
 
@@ -51,7 +62,8 @@ for less than a second.
 
 *Is taskmq as fast as the alternatives?* One worker with 64 slots runs handlers that wait for {handler_time}.
 It works on a backlog, so the rates exclude enqueueing.
-All rows do the same work, except those with keys and orders.
+All rows of a store do the same work, except those with keys and orders. The comparison with pgqueuer uses
+coroutines, as that library does, so this table does not compare Redis with PostgreSQL.
 The start latency is the median time from `enqueue()` to the handler, at 200 tasks a second
 (`python -m bench.comparison.realistic`).
 
@@ -94,6 +106,34 @@ def _select(results: str, title: str, rows: Mapping[str, str], columns: Mapping[
     return format_table([["", *columns.values()], *lines])
 
 
+def _rates_by_store(results: str) -> str:
+    """Return the table of the highest rates, which has a column for every store and rows from several sections."""
+
+    def read_figures(title: str) -> dict[tuple[str, str], str]:
+        return {(cell.row, cell.column): _without_ratio(cell.text) for cell in read_cells(results, title)}
+
+    fleet, comparison, orders = map(
+        read_figures, ("Highest rates", "Comparison with other libraries", "Ordered partitions")
+    )
+    labels = ("plain tasks", "customers' tasks", "enqueueing alone", "a worker alone", "a single order")
+    columns = [
+        [
+            store,
+            fleet.get(("plain tasks: highest throughput", store), ""),
+            fleet.get(("customers: highest throughput", store), ""),
+            comparison.get((f"taskmq, {store}", "single enqueue, flushed to disk"))
+            or comparison.get((f"taskmq, {store}", "single enqueue"), ""),
+            comparison.get((f"taskmq, {store}", "one worker"), ""),
+            orders.get(("one ordered partition with an ordinary handler", store), ""),
+        ]
+        for store in ALL_STORES
+    ]
+    rows = [list(row) for row in zip(["", *labels], *columns, strict=True)]
+    if empty_rows := [label for label, *figures in rows if not any(figures)]:
+        raise ValueError(f"the results have no figures for {empty_rows}; measure them again")
+    return format_table(rows)
+
+
 def _label_libraries(results: str) -> dict[str, str]:
     """Return labels for the rows with the same work, and for taskmq's rows with keys and orders."""
     rows = [cell.row for cell in read_cells(results, "A realistic workload")]
@@ -105,9 +145,6 @@ def _label_libraries(results: str) -> dict[str, str]:
 def page_text(results: str) -> str:
     """Return the manual's page, given the text of ``bench/results.md``."""
     stores = {name: name for name in STORES}
-    measured_stores = {cell.column for cell in read_cells(results, "Highest rates")}
-    servers = {name: name for name in STORES if name in measured_stores}
-    highest = {"plain tasks: highest throughput": "plain tasks", "customers: highest throughput": "customers' tasks"}
     floods = {
         "existing backlog: longest wait": "The tasks are waiting",
         "bulk: longest wait": "They are being enqueued",
@@ -124,7 +161,7 @@ def page_text(results: str) -> str:
         versions=" on ".join(re.findall(r"It ran (taskmq \S+), (Python \d+\.\d+)", results)[0]),
         highest_method=_introduction(results, "Highest rates"),
         handler_time=re.findall(r"Handlers wait (\d+ ms)", _introduction(results, "A realistic workload"))[0],
-        highest=_select(results, "Highest rates", highest, servers),
+        highest=_rates_by_store(results),
         floods=_select(results, "Floods", floods, stores),
         realistic=_select(results, "A realistic workload", libraries, measures),
         groups=_select(results, "Many customers", groups, {name: name for name in ("Redis", "PostgreSQL")}),

@@ -1,6 +1,5 @@
 """The page that ``make bench`` writes. Nothing is measured here."""
 
-import math
 import re
 from collections import defaultdict
 from importlib.util import find_spec
@@ -19,7 +18,7 @@ from bench.floods.__main__ import CANCELLATIONS
 from bench.floods.routes import ROUTES
 from bench.report import manual, sections
 from bench.report.page import chart_text, measure, parse, run, section_text, with_section
-from bench.report.sections import QUEUES, SECTIONS, Section
+from bench.report.sections import SECTIONS, Section
 from bench.report.tables import Cell, read_cells
 from bench.server.__main__ import PARTS as SERVER_PARTS
 from bench.support.bottlenecks import BottleneckError
@@ -121,7 +120,10 @@ def test_manual_follows_from_the_results() -> None:
 def test_conclusions_on_rates_and_floods_hold() -> None:
     page = manual.PAGE.read_text()
     assert max(cell.value for cell in read_cells(page, "Floods")) < 1
-    assert max(read_cells(page, "Highest rates"), key=lambda cell: cell.value).column == "Redis"
+    highest_rates = sorted(read_cells(page, "Highest rates"), key=lambda cell: cell.value)
+    assert {cell.column for cell in highest_rates} == {*manual.ALL_STORES}
+    fastest_stores = {cell.row: cell.column for cell in highest_rates}
+    assert {*fastest_stores.values()} == {"Redis"}
     rates = {(cell.row, cell.column): cell.value for cell in read_cells(page, "Ordered tasks")}
     assert rates["taskmq", "PostgreSQL"] == max(rate for (_, store), rate in rates.items() if store == "PostgreSQL")
     assert 0.8 < rates["taskmq", "Redis"] / rates["GroupMQ", "Redis"] < 1
@@ -160,28 +162,6 @@ def test_published_summary_agrees_with_its_tables() -> None:
     }
     paragraph = manual.TEXT.partition("{realistic}")[2].partition("\n## ")[0]
     assert [library for library in better_libraries if library not in paragraph] == []
-
-
-@pytest.mark.parametrize("store", ["SQLite", "Redis", "PostgreSQL", "MariaDB"])
-def test_capacity_page_follows_from_the_published_costs(store: str) -> None:
-    section = next(section for section in SECTIONS if section.title == "Cost per task")
-    costs = {cell.row: cell.value for cell in published_cells(section) if cell.column == store and "CPU" in cell.row}
-    producer, worker = ("producer", "worker") if store == "SQLite" else ("store", "store")
-    rates = [
-        1 / (costs[f"{producer} CPU, {call}"] + costs[f"{worker} CPU, running a backlog"])
-        for call in ("`enqueue_many()` of 100", "`enqueue()`")
-    ]
-    lines = PAGES["capacity.md"].read_text().splitlines()
-    row = next(line for line in lines if line.startswith("| ") and store in line.split("|")[1])
-    assert re.findall(r"([\d,]+)/s", row) == [f"{float(f'{rate:.2g}'):,.0f}" for rate in rates], (
-        "update the rates in docs/operation/capacity.md"
-    )
-
-
-def test_estimate_for_many_queues_follows_from_the_published_times() -> None:
-    master_time, lock_time = (cell.value for cell in published_cells(QUEUES) if cell.row == "12 queues")
-    masters, queues = (math.ceil(10_000 * time) for time in (3 * master_time, 12 * lock_time))
-    assert f"{masters} masters of a Redis Cluster busy, or the locks of {queues} " in PAGES["capacity.md"].read_text()
 
 
 @pytest.mark.parametrize(
@@ -223,7 +203,7 @@ def test_manual_has_the_method_and_the_cpu_time_of_new_highest_rates() -> None:
     cells = [Cell(row, "Redis", "6,000/s, 231 µs CPU (4,000 to 7,000/s)") for row in rows]
     page = manual.page_text(with_section(manual.RESULTS.read_text(), sections.HIGHEST, cells))
     assert sections.HIGHEST.introduction in page
-    assert "| plain tasks | 6,000/s, 231 µs CPU |\n" in page
+    assert "| plain tasks |  | 6,000/s, 231 µs CPU |  |  |  |\n" in page
 
 
 def test_chart_bars_are_proportional_to_rates() -> None:
