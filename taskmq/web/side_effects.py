@@ -77,7 +77,7 @@ def retry_effects(
             members = members_of(store, [task for task in level if task.returned is not None])
             level = children + add("step", [task for task in members if _is_failed_step(task)])
         level = list(retried.values())
-        while level := _failed_owners(store, [task for task in level if is_inner_step(task.id)]):
+        while level := failed_owners_of(store, [task for task in level if is_inner_step(task.id)]):
             level = add("workflow", [root for root in level if root.reason == STEPS])
         follow_ups = (step for step in begun_follow_ups(store, retried.values()) if step.id not in retried)
         effects.update(SideEffect(step.id, "follow_up", step.handler) for step in follow_ups)
@@ -88,7 +88,7 @@ def _is_failed_step(task: TaskInfo) -> bool:
     return task.state is TaskState.FAILED and is_inner_step(task.id)
 
 
-def _failed_owners(store: Store, tasks: Sequence[TaskInfo]) -> list[TaskInfo]:
+def failed_owners_of(store: Store, tasks: Sequence[TaskInfo]) -> list[TaskInfo]:
     """Return the failed tasks that have returned, started or spawned these."""
     chains, members = OwnerChains(), {family: task for task in tasks if (family := family_of(task.id, task.parent))}
     links = (next(chains.walk(store, task.id, task.parent, with_all=True), None) for task in members.values())
@@ -105,7 +105,7 @@ def deletion_effects(store: Store, tasks: Sequence[TaskInfo]) -> frozenset[SideE
             task.id in lost_ids for task in unhandled_failed_children(store, owner)
         )
 
-    while owners := [owner for owner in _failed_owners(store, level) if owner.id not in lost_ids]:
+    while owners := [owner for owner in failed_owners_of(store, level) if owner.id not in lost_ids]:
         rejections = rejections_of(store, owners)
         level = [owner for owner in owners if owner.id not in rejections and is_needed_by(owner)]
         lost_ids.update(owner.id for owner in level)

@@ -110,3 +110,15 @@ def test_form_keeps_its_input_if_the_store_rejects_the_change(app):
         fields = form_of(visitor.get("/partitions?code=acme"), "configure_partition")
         page = visitor.post("/do/configure_partition", **fields | {"budget": "500/month"})
     assert (page.status, form_of(page, "configure_partition")["budget"]) == (409, "500/month")
+
+
+@pytest.mark.parametrize(
+    ("action", "fields", "name"),
+    [("settings", {"queue": "mail"}, "lease"), ("enqueue", {"handler": "remind"}, "delay")],
+)
+def test_wrong_duration_is_explained_without_python_s_types(app, action, fields, name):
+    app.task(name="remind")(lambda: None)
+    with opened(app) as visitor:
+        page = visitor.post(f"/do/{action}", **fields, **{name: "5 minutes"}, back="/queues/mail/settings")
+    assert (page.status, form_of(page, action)[name]) == (400, "5 minutes")
+    assert (page.body.count(b"aria-invalid"), "timedelta" in text(page)) == (1, False)
