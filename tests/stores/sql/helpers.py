@@ -1,8 +1,11 @@
 """What the tests of the SQL stores share."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import psycopg
 
 from taskmq._model.envelope import Envelope, encode
 from taskmq._model.ids import new_id
@@ -10,6 +13,7 @@ from taskmq._model.message import Delivery, Message
 from taskmq._model.queue import Limit, Partition
 from taskmq._stores.base import Claim, Enqueue, Receipt, Settle, Settlement, Store
 from taskmq.outcome import Ack
+from tests.support.sql_servers import PostgresServer
 
 
 def message(
@@ -67,3 +71,12 @@ def work_off(store: Store, queue: str = "q") -> Counter[str]:
         assert all(acknowledge(store, deliveries))
         done.update(delivery.id for delivery in deliveries)
     return done
+
+
+@contextmanager
+def locked(server: PostgresServer, url: str, table: str) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
+    """Lock all rows of a table from another session."""
+    schema = url.rpartition("search_path%3D")[2]
+    with psycopg.connect(server.dsn(), options=f"-c search_path={schema}") as blocker:
+        blocker.execute(f"SELECT 1 FROM {table} FOR UPDATE")
+        yield blocker

@@ -2,10 +2,8 @@
 
 import threading
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 
-import psycopg
 import pytest
 
 from taskmq import App
@@ -15,17 +13,8 @@ from taskmq._stores.registry import open_store
 from taskmq._stores.sql.operations import workflows
 from taskmq._stores.sql.operations.fast_path import FastPath
 from taskmq.outcome import Ack, Retry
-from tests.stores.sql.helpers import acknowledge, claim, enqueue, message, work_off
+from tests.stores.sql.helpers import acknowledge, claim, enqueue, locked, message, work_off
 from tests.support.sql_servers import PostgresServer
-
-
-@contextmanager
-def locked(server: PostgresServer, url: str, table: str) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
-    """Lock all rows of a table from another session."""
-    schema = url.rpartition("search_path%3D")[2]
-    with psycopg.connect(server.dsn(), options=f"-c search_path={schema}") as blocker:
-        blocker.execute(f"SELECT 1 FROM {table} FOR UPDATE")
-        yield blocker
 
 
 def test_ack_does_not_wait_for_queue_lock(server: PostgresServer, url: str, store: Store) -> None:
