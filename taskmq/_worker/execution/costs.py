@@ -30,7 +30,8 @@ def charge_attempt(runtime: Runtime, attempt: Execution, ended: Outcome) -> Step
     reports, history = (NO_REPORTS, NO_HISTORY) if meter is None else (meter.close(), meter.history)
     if reports is NO_REPORTS and (delivery._cost is not None or not delivery._has_estimate):
         return  # a dead child process has left its cost, or there is nothing to pay
-    outcome = ended if attempt.stop is None else None
+    # A run can succeed although it was asked to stop, for example after ``keep_result()``.
+    outcome = ended if attempt.stop is None or isinstance(ended, Ack | Await) else None
     has_worked = journal is not None and journal.has_worked
     has_unread_history = delivery.epoch > 1 and (journal is None or not journal.is_loaded)
     # The history matters only for an estimate or a repeatable cost, and a failure without a report does not change it.

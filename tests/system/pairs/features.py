@@ -829,7 +829,10 @@ class Expiry(Feature):
 
     page = "enqueueing.md#tasks-that-become-useless"
     own_task = "expired"
-    own_options = {"expires": 0.001}
+
+    def task_options(self, name):
+        delay = WAIT if self.scenario.uses(Delay) else 0  # an expiry before the due time is rejected
+        return {"expires": delay + 0.001} if name == self.own_task else {}
 
     def check(self):
         assert not self.scenario.runs_of(self.own_task)
