@@ -53,8 +53,8 @@ class Pgbouncer:
         program = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
         if program is None:
             skip_or_fail("pgbouncer", "apt-get install pgbouncer")
-        version = re.search(r"(\d+)\.(\d+)", subprocess.check_output([program, "--version"], text=True))
-        has_setting = tuple(map(int, version.groups())) >= (1, 21)
+        major, minor, *_ = re.findall(r"\d+", subprocess.check_output([program, "--version"], text=True))
+        has_setting = (int(major), int(minor)) >= (1, 21)
         self.keeps_statements = has_setting and max_statements > 0
         self.server = server
         self._owner = os.getpid()
