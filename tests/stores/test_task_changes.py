@@ -190,6 +190,28 @@ def test_call_is_compared_with_a_task_that_has_no_digest_of_its_options(app):
     assert handle.id not in (job.using(delay="2h").enqueue(7).id, job.using(partition="bolt").enqueue(7).id)
 
 
+def test_repeated_batch_reads_its_tasks_together(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls = [*((f"e{number}", 0) for number in range(20)), ("e0", 1), ("e1", 1)]
+    messages = [app.ref("job", external_id=external_id).message(number) for external_id, number in calls]
+    task_ids = [handle.id for handle in app.enqueue_many(messages)]
+    read_sizes: list[int] = []
+    get = type(app.store).get
+    monkeypatch.setattr(type(app.store), "get", lambda store, ids: read_sizes.append(len(ids)) or get(store, ids))
+    handles = app.enqueue_many(messages)
+    assert [(handle.id, handle.duplicate) for handle in handles] == [(task_id, True) for task_id in task_ids]
+    assert read_sizes[-2:] == [20, 16]
+    assert len(read_sizes) <= 3  # Redis Cluster also reads before it enqueues
+
+
+def test_batch_with_equal_external_ids_fills_their_slots_in_sequence(app: App) -> None:
+    job = app.ref("job", external_id="shared")
+    job.enqueue("a")
+    handles = app.enqueue_many(job.message(name) for name in "babcb")
+    slots = [external_ids.slot_id("shared", slot) for slot in (1, 0, 1, 2, 1)]
+    assert [handle.id for handle in handles] == slots
+    assert [handle.duplicate for handle in handles] == [False, True, True, False, True]
+
+
 def test_finished_task_keeps_its_external_id_slot(app: App) -> None:
     job = app.ref("job", external_id="reused")
     job.enqueue(1).cancel()

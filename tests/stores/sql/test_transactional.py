@@ -161,6 +161,19 @@ def test_one_transaction_can_repeat_an_external_id(shared_db: SharedDatabase, ea
     assert shared_db.app.store.stats(["q"])[0].ready == len(work_off(shared_db.app.store)) == earlier_calls + 4
 
 
+def test_repeated_batch_finds_committed_and_uncommitted_external_ids(shared_db: SharedDatabase) -> None:
+    calls = [("a", 1), ("b", 1), ("a", 2), ("b", 2), ("c", 1)]
+    messages = [shared_db.send.using(external_id=external_id).message(number) for external_id, number in calls]
+    committed = shared_db.app.enqueue_many(messages[:1])
+    with opened(shared_db, "driver") as connection:
+        uncommitted = shared_db.app.enqueue_many(messages[1:], connection=connection)
+        repeated = shared_db.app.enqueue_many(messages, connection=connection)
+        connection.commit()
+    task_ids = [handle.id for handle in (*committed, *uncommitted)]
+    assert [(handle.id, handle.duplicate) for handle in repeated] == [(task_id, True) for task_id in task_ids]
+    assert sorted(work_off(shared_db.app.store)) == sorted(task_ids)
+
+
 def test_transactional_enqueue_works_with_mysqlclient() -> None:
     need_mysqldb()
     import MySQLdb
