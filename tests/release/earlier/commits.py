@@ -12,11 +12,13 @@ COMMITS = {
     "1.6": "47217eac",
     "2.0": "855f34f9",
     "3.0": "336b5633",
+    "4.0": "a6b31ddd",
 }
-"""Two commits had the version 0.1.0. CI runs the processes and the manual of the last entry with the checkout."""
+"""Two commits had the version 0.1.0."""
 
 RELEASES = tuple(COMMITS)
-LAST_RELEASE = RELEASES[-1]
+LAST_RELEASE = "3.0"
+"""The release before the checkout's version. CI runs its processes and its manual with the checkout."""
 
 
 def is_at_least(release: str, first_release: str) -> bool:

@@ -147,6 +147,19 @@ def check_budgets_of_customers_and_unions(shop: Shop) -> Phases:
     assert (shop.calls["poor"], shop.calls["rich"]) == ([1], [2])
 
 
+def check_monthly_plans_and_credits(shop: Shop) -> Phases:
+    customer = shop.app.customer("subscriber", queue="budgeted")
+    customer.add_credit(60, key="payment-1")
+    [usage] = customer.info()
+    assert (usage.spent, usage.credit, usage.remaining) == (60, 0, 0)
+    yield None
+    assert shop.calls["metered"] == []
+    customer.add_credit(100, key="payment-2")
+    yield lambda: shop.calls["metered"]
+    [usage] = customer.info()
+    assert (shop.calls["metered"], usage.spent, usage.credit) == ([2], 60, 40)
+
+
 CHECKS = {
     "0.1-first": check_tasks,
     "0.1": check_schedules_and_workflows,
@@ -159,6 +172,7 @@ CHECKS = {
     "1.6": check_settings_and_handler_pauses,
     "2.0": check_keys_of_customers_and_inbox,
     "3.0": check_budgets_of_customers_and_unions,
+    "4.0": check_monthly_plans_and_credits,
 }
 
 

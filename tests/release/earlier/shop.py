@@ -123,6 +123,14 @@ class Shop:
                 return event
 
             self.settle = settle
+        if self.has("4.0"):
+
+            @self.app.task(name="meter", queue="budgeted")
+            def meter(number: int) -> None:
+                self.record("metered", number)
+                current().add_cost(60)
+
+            self.meter = meter
 
     def _register_long_tasks(self) -> None:
         def charge() -> int:

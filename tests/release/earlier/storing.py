@@ -162,6 +162,15 @@ def store_budgets_of_customers_and_unions(shop: Shop) -> Phases:
     shop.settle.enqueue(Refunded(2))
 
 
+def store_monthly_plans_and_credits(shop: Shop) -> Phases:
+    customer = shop.app.customer("subscriber", queue="budgeted")
+    customer.configure(budget=taskmq.Budget(60, "month", since=datetime.now(UTC) - timedelta(days=1)))
+    customer.add_credit(60, key="payment-1")
+    for number in range(3):
+        shop.meter.using(partition="subscriber").enqueue(number)
+    yield lambda: len(shop.calls["metered"]) == 2
+
+
 FEATURES = {
     "0.1-first": store_tasks,
     "0.1": store_schedules_and_workflows,
@@ -174,6 +183,7 @@ FEATURES = {
     "1.6": store_settings_and_handler_pauses,
     "2.0": store_keys_of_customers,
     "3.0": store_budgets_of_customers_and_unions,
+    "4.0": store_monthly_plans_and_credits,
 }
 
 

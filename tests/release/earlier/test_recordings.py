@@ -9,7 +9,7 @@ from taskmq._server.database import migrations
 from taskmq._server.settings import Settings
 from taskmq._stores.registry import open_schema
 from tests.release.earlier import recordings
-from tests.release.earlier.commits import LAST_RELEASE, RELEASES, is_at_least
+from tests.release.earlier.commits import RELEASES, is_at_least
 from tests.release.earlier.draining import drain_and_check, set_clock
 from tests.release.earlier.expectations import CHECKS
 from tests.release.earlier.record import SERVED_TASK, record_tasks
@@ -82,7 +82,7 @@ def test_next_recording_has_a_request_with_every_field():
 def test_checkout_can_be_recorded(tmp_path, monkeypatch):
     """The next release will be recorded with the same program."""
     assert list(FEATURES) == list(CHECKS)
-    record_tasks(LAST_RELEASE, "redis", ROOT, tmp_path, tmp_path)
+    record_tasks(RELEASES[-1], "redis", ROOT, tmp_path, tmp_path)
     with recordings.empty_store("redis", tmp_path) as url:
-        facts = recordings.load(LAST_RELEASE, "tasks", url, tmp_path)
-        drain_and_check(LAST_RELEASE, url, facts, set_clock(monkeypatch, facts))
+        facts = recordings.load(RELEASES[-1], "tasks", url, tmp_path)
+        drain_and_check(RELEASES[-1], url, facts, set_clock(monkeypatch, facts))
