@@ -34,10 +34,10 @@ if [[ $(id -u) != 0 ]] || ! command -v apt-get >/dev/null; then
   exit 0
 fi
 
-# Debian asks this program before it starts a service; until the end it says no, whatever the machine's own one says.
+# Debian asks this program before it starts a service. Replace it with one that refuses, until this script exits.
 policy=/usr/sbin/policy-rc.d
 exec 9>/run/lock/taskmq-tests
-flock 9  # of two of us one would take the other's program for the machine's own
+flock 9  # a concurrent run would mistake this run's policy for the machine's
 [[ ! -e $policy ]] || mv "$policy" "$policy.own"
 trap 'rm "$policy"; [[ ! -e $policy.own ]] || mv "$policy.own" "$policy"' EXIT
 install -m 755 /dev/stdin "$policy" <<<$'#!/bin/sh\nexit 101'

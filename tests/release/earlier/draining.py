@@ -16,7 +16,7 @@ from tests.support.waiting import until
 
 
 class ShiftedClock:
-    """A clock that runs, but from another time."""
+    """A clock that starts at a given time, and then runs at real speed."""
 
     def __init__(self, now: int) -> None:
         self._offset = now - time.monotonic_ns() // 1000
