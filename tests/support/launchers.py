@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.support.servers import skip_or_fail
+from tests.support.servers import skip_without
 
 ENTRYPOINT = """
 "$@" &
@@ -25,10 +25,10 @@ wait "$child"
 def launcher_command(launcher: str, command: Sequence[str]) -> list[str]:
     """Return the command that runs ``command`` through a launcher."""
     if launcher == "uv":
-        uv = shutil.which("uv", path=Path(sys.executable).parent) or skip_or_fail("uv", "pip install uv")
+        uv = shutil.which("uv", path=Path(sys.executable).parent) or skip_without("uv", "pip install uv")
         return [uv, "run", "--no-project", "--offline", "--no-cache", "--python", sys.executable, *command]
     if launcher == "tini":
-        return [shutil.which("tini") or skip_or_fail("tini", "apt-get install tini"), "-s", "--", *command]
+        return [shutil.which("tini") or skip_without("tini", "apt-get install tini"), "-s", "--", *command]
     if launcher == "entrypoint":
         return ["sh", "-c", ENTRYPOINT, "entrypoint", *command]
     return ["sh", "-c", {"sh": "{}; true", "sh with exec": "exec {}"}[launcher].format(shlex.join(command))]

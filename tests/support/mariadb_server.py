@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from taskmq._stores.values.releases import PLANS_RELEASE
 from tests.support.guarded import GuardedProcess
-from tests.support.servers import skip_or_fail
+from tests.support.servers import skip_without
 from tests.support.sql_servers import TIMEOUT, SqlServer
 
 _LATIN = "latin1"
@@ -31,7 +31,7 @@ def _program() -> str:
         for name in ("mariadbd", "mysqld"):
             if os.access(path := os.path.join(folder, name), os.X_OK):
                 return path
-    return skip_or_fail("mariadb server", "apt-get install mariadb-server")
+    return skip_without("mariadb server", "apt-get install mariadb-server")
 
 
 class MariadbServer(SqlServer):
@@ -51,7 +51,7 @@ class MariadbServer(SqlServer):
         install = [program, *self._arguments, "--initialize-insecure"]
         if not self.is_mysql:
             installer = shutil.which("mariadb-install-db")
-            installer = installer or skip_or_fail("mariadb-install-db", "apt-get install mariadb-server")
+            installer = installer or skip_without("mariadb-install-db", "apt-get install mariadb-server")
             install = [installer, *self._arguments, "--auth-root-authentication-method=normal", "--skip-test-db"]
         process = subprocess.run(install, capture_output=True, text=True, check=False, cwd=self.folder)
         if process.returncode:

@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from tests.support.guarded import GuardedProcess
-from tests.support.servers import skip_or_fail
+from tests.support.servers import skip_without
 from tests.support.sql_servers import SCHEMAS, TIMEOUT, PostgresServer, postgres_server, unprivileged
 
 POOL = 6
@@ -52,7 +52,7 @@ class Pgbouncer:
     ) -> None:
         program = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
         if program is None:
-            skip_or_fail("pgbouncer", "apt-get install pgbouncer")
+            skip_without("pgbouncer", "apt-get install pgbouncer")
         major, minor, *_ = re.findall(r"\d+", subprocess.check_output([program, "--version"], text=True))
         has_setting = (int(major), int(minor)) >= (1, 21)
         self.keeps_statements = has_setting and max_statements > 0

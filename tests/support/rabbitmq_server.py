@@ -26,7 +26,7 @@ import pytest
 
 from taskmq._stores.amqp.topology import PERMISSIONS
 from tests.support.guarded import GuardedProcess, freeze
-from tests.support.servers import free_port, openssl, skip_or_fail
+from tests.support.servers import free_port, openssl, skip_without
 
 TIMEOUT = PATIENCE = 200.0
 ENOUGH = "10MB"
@@ -90,7 +90,7 @@ class RabbitServer:
         self.management_port = free_port() if management else None
         self._peers, self._policies = list(peers), policies or {}
         self._cookie: str = peers[0]._cookie if peers else secrets.token_hex(16)
-        self._path = programs() or skip_or_fail("rabbitmq-server", "apt-get install rabbitmq-server")
+        self._path = programs() or skip_without("rabbitmq-server", "apt-get install rabbitmq-server")
         self._process: subprocess.Popen[bytes] | None = None
         self._names: subprocess.Popen[bytes] | None = None
         self._owner = os.getpid()

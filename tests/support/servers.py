@@ -1,6 +1,6 @@
 """Real servers for tests, started on first use and stopped when the process exits.
 
-The first program on PATH is used. ``make servers`` puts other versions and Valkey there. ``skip_or_fail`` reports an
+The first program on PATH is used. ``make servers`` puts other versions and Valkey there. ``skip_without`` reports an
 absent program: the test is skipped locally and fails with ``CI=true``.
 """
 
@@ -32,7 +32,7 @@ _numbers = count(secrets.randbelow(len(PORTS)))
 
 def binary() -> str:
     """The server's program. That of Valkey is called redis-server, too."""
-    return shutil.which("redis-server") or skip_or_fail("redis-server", "apt-get install redis-server")
+    return shutil.which("redis-server") or skip_without("redis-server", "apt-get install redis-server")
 
 
 class RedisServer:
@@ -119,10 +119,10 @@ def free_port() -> int:
 def openssl(folder: Path | str, *arguments: str) -> None:
     """Make keys and certificates in a folder."""
     if shutil.which("openssl") is None:
-        skip_or_fail("openssl", "apt-get install openssl")
+        skip_without("openssl", "apt-get install openssl")
     subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True)
 
 
-def skip_or_fail(program: str, advice: str) -> NoReturn:
+def skip_without(program: str, advice: str) -> NoReturn:
     """Skip a test whose program is missing. With ``CI=true``, ``tests/conftest.py`` turns that into a failure."""
     pytest.skip(f"there is no {program}: {advice}; without root, see environment.yml")

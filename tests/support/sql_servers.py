@@ -23,7 +23,7 @@ from urllib.parse import quote
 
 from taskmq._stores.values.releases import PLANS_RELEASE
 from tests.support.guarded import GuardedProcess
-from tests.support.servers import skip_or_fail
+from tests.support.servers import skip_without
 
 TIMEOUT = PATIENCE = 60.0
 SCHEMAS = 6
@@ -123,7 +123,7 @@ class PostgresServer(SqlServer):
     """A PostgreSQL server on a unix socket in a private folder. ``follows`` makes it a standby of that server."""
 
     def __init__(self, *, follows: PostgresServer | None = None) -> None:
-        folder = programs() or skip_or_fail("PostgreSQL server", "apt-get install postgresql")
+        folder = programs() or skip_without("PostgreSQL server", "apt-get install postgresql")
         super().__init__("taskmq-pg-")
         self._user = unprivileged()
         if self._user:

@@ -47,7 +47,7 @@ def drain_and_check(release: str, url: str, facts: Facts, clock: ShiftedClock) -
             with App(url, namespace="encrypted", encryption_keys=[ENCRYPTION_KEY]) as encrypting_app:
                 check_encrypted_task(shop, encrypting_app)
         checks = [check(shop) for first_release, check in CHECKS.items() if shop.has(first_release)]
-        for seconds in (0, 3700):
+        for seconds in (0, 3700):  # the second phase begins when the hourly rates, budgets and schedules have renewed
             conditions = {check.__name__: next(check) for check in checks}
             clock.advance(seconds)
             with app.worker(queues=QUEUES, concurrency=1) as worker:

@@ -263,3 +263,18 @@ def oldest_writer_is_recorded(kit: Kit) -> None:
     for _ in range(2):
         kit.store.raise_oldest_writer(PLANS_RELEASE)
     assert kit.store.oldest_writer() == PLANS_RELEASE
+
+
+@needs("complete")
+def customers_near_their_budgets_are_ranked_by_what_is_left(kit: Kit) -> None:
+    """A customer is listed with at most a fifth of its own budget left, until its charges have expired (§6)."""
+    kit.configure(partition_budget="1000/d")
+    _set_budget(kit, Budget(5000, DAY))
+    for customer, amount in (("acme", 4500), ("bolt", 1200), ("cato", 790), ("dune", 800)):
+        kit.enqueue(customer, partition=customer)
+        assert kit.claim() == [customer]
+        _end(kit, customer, RunCost.of(amount))
+    assert kit.store.customers_near_budget("q", 9) == ["bolt", "acme", "dune"]
+    assert (kit.store.customers_near_budget("q", 1), kit.store.customers_near_budget("unknown", 1)) == (["bolt"], [])
+    kit.advance(2 * DAY)
+    assert kit.store.customers_near_budget("q", 9) == []

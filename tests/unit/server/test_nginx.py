@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from taskmq.client import Client, Execution, Worker
-from tests.support.servers import free_port, skip_or_fail
+from tests.support.servers import free_port, skip_without
 from tests.support.waiting import until
 from tests.unit.server.commands import PLACE, ROOT, run, server
 from tests.unit.server.databases import database
@@ -22,7 +22,7 @@ def nginx(path: Path, *servers: str) -> Iterator[str]:
     """The configuration of the manual, with these servers and without TLS; its URL."""
     program = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
     if program is None:
-        skip_or_fail("nginx", "apt-get install nginx")
+        skip_without("nginx", "apt-get install nginx")
     port = free_port()
     (documented,) = re.findall(
         r"```nginx\n(.*?)```", (ROOT / "docs/operation/server-operation.md").read_text(), re.DOTALL

@@ -12,7 +12,7 @@ from taskmq import App
 from taskmq._protocol.credentials import Credentials
 from taskmq.web.signin import add_user
 from tests.support.guarded import GuardedProcess
-from tests.support.servers import free_port, openssl, skip_or_fail
+from tests.support.servers import free_port, openssl, skip_without
 from tests.support.waiting import until
 from tests.unit.server.kit import running
 from tests.unit.web.stores import URLS
@@ -81,7 +81,7 @@ def _tls_proxy(folder: Path, address: str) -> Iterator[str]:
     program = (
         shutil.which("nginx")
         or shutil.which("nginx", path="/usr/sbin")
-        or skip_or_fail("nginx", "apt-get install nginx")
+        or skip_without("nginx", "apt-get install nginx")
     )
     openssl(
         folder,

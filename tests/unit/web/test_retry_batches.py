@@ -9,7 +9,7 @@ import pytest
 from taskmq import App, Dead, current
 from taskmq.testing import Sandbox
 from tests.unit.web.shop import forms, opened, text
-from tests.unit.web.test_side_effects import named_counts, states
+from tests.unit.web.side_effects import named_counts, states
 
 
 @pytest.fixture

@@ -9,8 +9,7 @@ import pytest
 from taskmq import App, Dead, current, failed, outcome
 from taskmq.testing import Sandbox
 from tests.unit.web.shop import end, finish, forms, opened, text
-
-_COUNTS = re.compile(r"(\d+) (?:parents?|child|children|steps?|workflows?|steps or children) in queue (\w+)")
+from tests.unit.web.side_effects import named_counts, states
 
 
 @pytest.fixture
@@ -44,18 +43,8 @@ def shop():
         yield SimpleNamespace(**locals())
 
 
-def states(app):
-    return {task.id: (task.queue, task.state, task.replays) for task in app.tasks()}
-
-
 def submit(shop, page, action, **typed):
     return shop.visitor.post(f"/do/{action}", **dict(forms(page))[f"/do/{action}"] | typed)
-
-
-def named_counts(page):
-    """Return by queue how many tasks a page says are retried or cancelled with the selected ones."""
-    sentence = re.search(r"with them: [^.]*", text(page))
-    return sum((Counter({queue: int(count)}) for count, queue in _COUNTS.findall(sentence[0])), Counter())
 
 
 def retried_counts(shop, before):
