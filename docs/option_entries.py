@@ -60,7 +60,7 @@ def describe_options(app: Sphinx, kind: str, name: str, cls: Any, options: Any, 
     lines[:] = BULLET.sub(build_entry, text).splitlines()
 
 
-def link_classes(app: Sphinx, kind: str, name: str, what: Any, options: Any, lines: list[str]) -> None:
+def link_classes(app: Sphinx, kind: str, name: str, documented_object: Any, options: Any, lines: list[str]) -> None:
     """Convert each literal that is the name of a documented class to a link."""
 
     def build_link(literal: re.Match[str]) -> str:

@@ -74,7 +74,7 @@ def work_off(store: Store, queue: str = "q") -> Counter[str]:
 
 
 @contextmanager
-def locked(server: PostgresServer, url: str, table: str) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
+def lock_rows(server: PostgresServer, url: str, table: str) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
     """Lock all rows of a table from another session."""
     schema = url.rpartition("search_path%3D")[2]
     with psycopg.connect(server.dsn(), options=f"-c search_path={schema}") as blocker:

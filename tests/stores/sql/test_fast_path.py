@@ -13,14 +13,14 @@ from taskmq._stores.registry import open_store
 from taskmq._stores.sql.operations import workflows
 from taskmq._stores.sql.operations.fast_path import FastPath
 from taskmq.outcome import Ack, Retry
-from tests.stores.sql.helpers import acknowledge, claim, enqueue, locked, message, work_off
+from tests.stores.sql.helpers import acknowledge, claim, enqueue, lock_rows, message, work_off
 from tests.support.sql_servers import PostgresServer
 
 
 def test_ack_does_not_wait_for_queue_lock(server: PostgresServer, url: str, store: Store) -> None:
     enqueue(store, 3)
     deliveries = claim(store)
-    with locked(server, url, "taskmq_queues"):
+    with lock_rows(server, url, "taskmq_queues"):
         assert acknowledge(store, deliveries) == [True] * 3
     assert store.stats(["q"])[0].running == 0
 
@@ -32,7 +32,7 @@ def test_batch_step_ack_does_not_wait_for_queue_lock(server: PostgresServer, url
         app.start(callback.using(after=[member.step(n) for n in range(6)]).step())
     deliveries = claim(store)
     assert acknowledge(store, deliveries[:1]) == [True]
-    with locked(server, url, "taskmq_queues"):
+    with lock_rows(server, url, "taskmq_queues"):
         assert acknowledge(store, deliveries[1:4]) == [True] * 3
     assert acknowledge(store, [deliveries[4], deliveries[4], deliveries[1]]) == [True, False, False]
     settle = Settle(items=[Settlement(deliveries[5], Ack())])
@@ -65,7 +65,7 @@ def test_reaper_skips_locked_task(server: PostgresServer, url: str, store: Store
     enqueue(store)
     store.claim(Claim(queues=["q"], limit=1, worker="w", lease=1))
     time.sleep(0.01)
-    with locked(server, url, "taskmq_tasks"):
+    with lock_rows(server, url, "taskmq_tasks"):
         assert store.maintain(Maintain()).reaped == 0
     assert store.maintain(Maintain()).reaped == 1
 

@@ -16,7 +16,7 @@ from tests.stores.busy_programs import busy_machine
 from tests.stores.factories import STORES
 from tests.stores.machine import ODDITIES, QUEUES
 from tests.stores.sql.bookmark_kit import use_mode
-from tests.stores.sql.helpers import enqueue, locked
+from tests.stores.sql.helpers import enqueue, lock_rows
 from tests.support.waiting import until
 
 
@@ -61,11 +61,11 @@ def test_queue_created_during_the_wait_for_a_lock_is_not_claimed_from_without_it
     store.claim(Claim(queues=["a"], limit=1, worker="w"))
     waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type='Lock'"
     with closing(open_store(url)) as other, ThreadPoolExecutor(1) as pool:
-        with locked(server, url, "taskmq_queues") as first_lock:
+        with lock_rows(server, url, "taskmq_queues") as first_lock:
             future = pool.submit(other.claim, Claim(queues=["a", "b"], limit=1, worker="w"))
             until(lambda: server.execute(waits) == [(1,)], "the claim does not wait")
             enqueue(store, 1, "b")
-            with locked(server, url, "taskmq_queues WHERE name='b'") as second_lock:
+            with lock_rows(server, url, "taskmq_queues WHERE name='b'") as second_lock:
                 first_lock.rollback()
                 with pytest.raises(TimeoutError):
                     future.result(0.3)

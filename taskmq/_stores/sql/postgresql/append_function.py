@@ -15,7 +15,7 @@ from taskmq._stores.sql.rows.tasks import KeyRow, NewTask
 
 NAME = "taskmq_append"
 MAX_SAVEPOINTS = 32
-"""The number of calls in a transaction that write inside a savepoint. The caller may use the other half of the 64."""
+"""The calls in a transaction that write inside a savepoint: half of the 64 subtransactions that PostgreSQL caches."""
 CALLS_PER_SLOT = 1000
 """A transaction then takes another slot, because each update of a row steps over all its uncommitted versions."""
 
@@ -33,14 +33,14 @@ RESULT = "current_setting('taskmq.transaction')"
 """The transaction's id if the function has stored its tasks, and otherwise an empty string."""
 
 
-def _decoded(parameter: str) -> str:
+def _from_base64(parameter: str) -> str:
     """Return an expression for a parameter's text. Base64 does not depend on the connection's encoding or quoting."""
     return f"convert_from(decode({parameter}, 'base64'), 'UTF8')"
 
 
-_KEYS = statements.records(KeyRow, _decoded("key_rows"))
-_TASKS = statements.records(NewTask, _decoded("task_rows"))
-_COUNTS = statements.records(CountRow, _decoded("count_rows"))
+_KEYS = statements.records(KeyRow, _from_base64("key_rows"))
+_TASKS = statements.records(NewTask, _from_base64("task_rows"))
+_COUNTS = statements.records(CountRow, _from_base64("count_rows"))
 
 # The function stores nothing in these cases, and separate statements then resolve or explain them:
 #
@@ -63,10 +63,10 @@ DECLARE
   own_slot int;
   added_keys tid[];
 BEGIN
-  unused = set_config('search_path', {_decoded("schema_name")}, true) || set_config('taskmq.transaction', '', true);
-  IF {IDENTITY}<>{_decoded("database_identity")} OR is_long AND {CALLS}<{MAX_SAVEPOINTS} THEN RETURN; END IF;
+  unused = set_config('search_path', {_from_base64("schema_name")}, true) || set_config('taskmq.transaction', '', true);
+  IF {IDENTITY}<>{_from_base64("database_identity")} OR is_long AND {CALLS}<{MAX_SAVEPOINTS} THEN RETURN; END IF;
   PERFORM pg_advisory_xact_lock_shared(hashtextextended(n, 0))
-    FROM json_array_elements_text({_decoded("guard_names")}::json) n;
+    FROM json_array_elements_text({_from_base64("guard_names")}::json) n;
   IF task_rows IS NULL THEN RETURN; END IF;
   IF isolation_level='read committed' THEN
     PERFORM FROM {_COUNTS} WHERE (SELECT 1 FROM taskmq_handlers h WHERE h.handler_id=r.handler_id) IS NULL;
