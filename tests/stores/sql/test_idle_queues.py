@@ -8,6 +8,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import invariant, run_state_machine_as_test
 
+from taskmq import QueueConfig
 from taskmq._stores.base import Claim
 from taskmq._stores.registry import open_store
 from taskmq._stores.sql.operations.fast_path import FastPath
@@ -16,7 +17,7 @@ from tests.stores.busy_programs import busy_machine
 from tests.stores.factories import STORES
 from tests.stores.machine import ODDITIES, QUEUES
 from tests.stores.sql.bookmark_kit import use_mode
-from tests.stores.sql.helpers import enqueue, lock_rows
+from tests.stores.sql.helpers import acknowledge, enqueue, lock_rows
 from tests.support.waiting import until
 
 
@@ -71,3 +72,21 @@ def test_queue_created_during_the_wait_for_a_lock_is_not_claimed_from_without_it
                     future.result(0.3)
                 second_lock.execute("SELECT FROM taskmq_tasks FOR UPDATE NOWAIT")  # the claim has changed no task yet
         assert [delivery.queue for delivery in future.result(10).deliveries] == ["b"]
+
+
+def test_blocked_backlog_in_another_queue_rarely_costs_a_declined_statement(store, monkeypatch):
+    record_decline, declined_claims = FastPath._record_decline, []
+
+    def count(path, claim):
+        declined_claims.append(claim)
+        record_decline(path, claim)
+
+    store.configure_queues({"blocked": QueueConfig(max_running=1)})
+    enqueue(store, 2, "blocked")
+    assert len(store.claim(Claim(queues=["blocked"], limit=1, worker="other")).deliveries) == 1
+    enqueue(store, 60, "busy")
+    monkeypatch.setattr(FastPath, "_record_decline", count)
+    for _ in range(60):
+        deliveries = store.claim(Claim(queues=["blocked", "busy"], limit=1, worker="w")).deliveries
+        assert acknowledge(store, deliveries) == [True]
+    assert 1 <= len(declined_claims) <= 4

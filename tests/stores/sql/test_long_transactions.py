@@ -1,6 +1,7 @@
 """A caller's transaction blocks no other, however long it is, and a wrong connection leaves it usable."""
 
 import asyncio
+import hashlib
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,7 @@ from taskmq import App, InvalidArgument, QueueFull, TaskMQError
 from taskmq._stores.base import Maintain
 from taskmq._stores.registry import open_schema
 from taskmq._stores.sql.mysql import user_transaction as mysql_transaction
-from taskmq._stores.sql.postgresql import statements
+from taskmq._stores.sql.postgresql import append_function, statements
 from taskmq._stores.sql.postgresql.append_function import MAX_SAVEPOINTS
 from tests.stores.sql.fleet_kit import while_locked
 from tests.stores.sql.helpers import work_off
@@ -364,3 +365,9 @@ def test_traced_async_connection_is_joined_and_survives_cancellation_in_a_long_t
             return task_ids
 
     assert set(asyncio.run(main())) <= set(work_off(db.store))
+
+
+def test_changed_function_has_another_name():
+    """A migration checks only the name, so an existing database would keep the old definition."""
+    digest = hashlib.sha256(append_function.CREATE.encode()).hexdigest()[:16]
+    assert (append_function.NAME, digest) == ("taskmq_append", "991f7e2493dcd458")

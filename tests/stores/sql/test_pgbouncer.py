@@ -199,6 +199,12 @@ def test_restart_of_the_pooler_costs_a_retry_and_no_task(unused_pooler, schema_n
         assert list(work_off(store)) == task_ids
 
 
+def test_prepared_off_overrides_listen_on(pooler, schema_name):
+    with closing(open_store(pooler.url(schema_name, prepared="off", listen="on"))) as store:
+        assert not store.wait(Wait(queues=["q"], timeout=0.3))
+        assert not store._engine._is_notified()
+
+
 def test_forced_session_state_is_reported(schema_name: str, deaf: Pgbouncer) -> None:
     with closing(open_store(deaf.url(schema_name, listen="on"))) as store:
         assert [finding.check for finding in store.checkup()] == ["pooler"]
