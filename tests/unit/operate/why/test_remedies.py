@@ -222,7 +222,8 @@ def test_customer_s_pages_and_commands_give_the_cause_of_why(app, name):
     assert [row["status"] for row in rows] == [details["status"]]
     assert "its turn" not in details["status"]
     with opened(app) as visitor:
-        assert cause in text(visitor.get("/partitions?queue=default&code=Bob%27s+shop"))
+        shown_cause = cause.replace("1 in 3600 s", "1/h")  # the dashboard writes a rate as its forms accept it
+        assert shown_cause in text(visitor.get("/partitions?queue=default&code=Bob%27s+shop"))
         assert details["status"] in text(visitor.get("/partitions?queue=default"))
 
 
