@@ -79,4 +79,6 @@ def test_known_settings_are_stored_without_a_mark() -> None:
         weight=2, order="aging", aging_step=5, max_running=1, max_queued=1, rate="1/s", paused=True, on_dead="hold",
         lease=5, share="time", partition_max_running=1, partition_rate="1/s",
     )  # fmt: skip
-    assert config_columns(StoredConfig(config, None))["config"] == msgspec.json.encode(asdict(config)).decode()
+    settings = asdict(config)
+    del settings["partition_budget"]  # it has its own columns
+    assert config_columns(StoredConfig(config, None))["config"] == msgspec.json.encode(settings).decode()

@@ -101,4 +101,5 @@ def test_every_outcome_has_its_released_metric_label() -> None:
         "defer",
         "defer",
         "yield",
+        "yield",
     ]
