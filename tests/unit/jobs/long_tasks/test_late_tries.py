@@ -22,11 +22,11 @@ def run_booking(shape, order):
         current().using(retry=TRIES).checkpoint("book", book_carrier)
 
     @app.task
-    async def beside_a_wait() -> None:
+    async def during_a_wait() -> None:
         task = current()
         await asyncio.gather(task.using(retry=TRIES).acheckpoint("book", book_carrier), task.areceive("packed"))
 
-    handlers = {"alone": alone, "beside a wait": beside_a_wait, "in a step": app.task(name="job")(lambda: alone.step())}
+    handlers = {"alone": alone, "during a wait": during_a_wait, "in a step": app.task(name="job")(lambda: alone.step())}
     ship = app.task(name="ship", ordered_by="parcel-7")(lambda: events.append("shipped"))
     app.on("failed")(lambda *_: events.append("failed"))
     app.on("dead")(lambda _, outcome: events.append(outcome.error))
@@ -37,7 +37,7 @@ def run_booking(shape, order):
         return booking.info(), events
 
 
-@pytest.mark.parametrize("shape", ["alone", "beside a wait", "in a step"])
+@pytest.mark.parametrize("shape", ["alone", "during a wait", "in a step"])
 def test_order_does_not_pass_the_failing_checkpoint(shape):
     booking, events = run_booking(shape, "parcel-7")
     assert (booking.state, booking.reason) == ("FAILED", "steps" if shape == "in a step" else "expired")
