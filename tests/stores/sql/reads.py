@@ -13,6 +13,8 @@ from tests.support.waiting import until
 
 _LARGE = ("taskmq_tasks", "taskmq_flows", "taskmq_history", "taskmq_keys")
 OF_QUEUES = ("taskmq_queues", "taskmq_handlers")
+_READ_COUNTERS = ("Handler_icp_attempts", "Handler_read_next", "Handler_read_prev", "Handler_read_rnd_next")
+"""Unlike the statistics of tables, the first counter includes the index entries that a condition rejects."""
 _numbers = count()
 
 
@@ -26,6 +28,17 @@ def new_place(server: Server) -> str:
         tables = server.execute(f"SELECT tablename FROM pg_tables WHERE schemaname='{location}'")
         server.execute(";".join(f"ALTER TABLE {table} SET (autovacuum_enabled=off)" for (table,) in tables), location)
     return location
+
+
+def count_reads(server: MariadbServer, operation: Callable[..., object], *arguments: object) -> int:
+    """Return the rows that a MariaDB or MySQL server reads in all tables during an operation."""
+
+    def read_total() -> int:
+        return sum(int(n) for _, n in server.execute(f"SHOW GLOBAL STATUS WHERE variable_name IN {_READ_COUNTERS}"))
+
+    total_before = read_total()
+    operation(*arguments)
+    return read_total() - total_before
 
 
 def rows_read(
