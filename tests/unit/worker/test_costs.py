@@ -17,6 +17,7 @@ from taskmq._stores.base import Claim, Settlement
 from taskmq._stores.sql.operations.shared_calls import _decode_request, _encode_request
 from taskmq._worker.execution.executor import Executor
 from taskmq.testing import Sandbox
+from tests.support.waiting import until
 
 RETRY = Retry(max_attempts=10, backoff="fixed", base=1)
 
@@ -311,4 +312,4 @@ def test_declared_schedules_get_their_numbers_from_the_app_or_an_operator():
         for name, limit in limits.items():
             app.every("1d")(app.task(name=name, limit=limit)(lambda: None))
         with app.worker():
-            assert {row.name for row in app.store.schedules(list(limits))} == limits.keys()
+            until(lambda: {row.name for row in app.store.schedules(list(limits))} == limits.keys())
