@@ -13,7 +13,9 @@ from taskmq import App
 from taskmq._server.database import migrations
 from taskmq._stores.registry import open_schema
 from tests.release.earlier import recordings
+from tests.release.earlier.commits import LAST_RELEASE
 from tests.release.earlier.draining import drain_and_check, set_clock
+from tests.release.earlier.upgrade import ROOT, extract
 from tests.support.databases import Database
 from tests.unit.server.commands import run
 
@@ -85,6 +87,15 @@ def test_route_migrates_a_recorded_database(route, driver, tmp_path, monkeypatch
     route(database, tmp_path)
     assert open_schema(database.url).status().steps == open_schema(database.url).pending_sql() == []
     drain_and_check(RELEASE, database.url, facts, clock)
+
+
+def test_changed_tables_have_a_new_django_migration(tmp_path):
+    """Without one, `migrate --check` reports nothing, and a deployment that relies on it skips the upgrade."""
+    schema, folder = "taskmq/_stores/sql/schema/schema.sql", "taskmq/django/migrations"
+    extract(LAST_RELEASE, tmp_path, schema, folder)
+    old_names, names = ({path.name for path in (root / folder).glob("*.py")} for root in (tmp_path, ROOT))
+    has_changed = (tmp_path / schema).read_text() != (ROOT / schema).read_text()
+    assert names > old_names or not has_changed, f"add an empty migration to {folder}"
 
 
 def read_values(url, query):

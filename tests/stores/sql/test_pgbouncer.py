@@ -147,6 +147,12 @@ def session_state(store) -> tuple[str, bool]:
     return query.rows[0]
 
 
+def has_listener_thread(store) -> bool:
+    """Return whether a wait has started the thread for LISTEN, which connects only later."""
+    listener = store._engine._listener
+    return listener is not None and listener._thread is not None
+
+
 @pytest.mark.parametrize(("deaf", "max_statements"), [(False, 200), (False, 0), (True, 200), (True, 0)])
 def test_pooler_needs_no_option(pooler, schema_name, deaf, max_statements):
     with ExitStack() as stack:
@@ -159,11 +165,12 @@ def test_pooler_needs_no_option(pooler, schema_name, deaf, max_statements):
         assert not stores[0].wait(Wait(queues=["q"], timeout=0.1))
         assert stores[0].checkup() == []
         assert session_state(stores[0]) == (("off", True) if own_pooler.keeps_statements else ("on", False))
-        assert not stores[0]._engine._is_notified()
+        assert not has_listener_thread(stores[0])
 
 
 def test_direct_connection_keeps_statements_and_listens(store):
     assert not store.wait(Wait(queues=["q"], timeout=0.1))
+    assert has_listener_thread(store)
     until(store._engine._is_notified)
     assert session_state(store) == ("off", True)
 
@@ -202,7 +209,7 @@ def test_restart_of_the_pooler_costs_a_retry_and_no_task(unused_pooler, schema_n
 def test_prepared_off_overrides_listen_on(pooler, schema_name):
     with closing(open_store(pooler.url(schema_name, prepared="off", listen="on"))) as store:
         assert not store.wait(Wait(queues=["q"], timeout=0.3))
-        assert not store._engine._is_notified()
+        assert not has_listener_thread(store)
 
 
 def test_forced_session_state_is_reported(schema_name: str, deaf: Pgbouncer) -> None:
