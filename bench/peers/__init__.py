@@ -161,7 +161,12 @@ _CELERY_WORKER = (
 )
 CELERY = Peer("celery", ("celery[redis]",), (*_CELERY_WORKER, "-P", "threads", "-c", "8"))
 DRAMATIQ = Peer("dramatiq", ("dramatiq[redis]",), ("dramatiq", "with_dramatiq", "-p", "1", "-t", "8"))
-PGQUEUER = Peer("pgqueuer", ("pgqueuer[asyncpg]", "uvloop"), ("python", "with_pgqueuer.py"), 1)
+PGQUEUER = Peer("pgqueuer", ("pgqueuer[asyncpg]", "psycopg[binary]", "uvloop"), ("python", "with_pgqueuer.py"), 1)
+PROCRASTINATE = Peer(
+    "procrastinate",
+    ("procrastinate", "psycopg[binary]"),
+    ("procrastinate", "-a", "with_procrastinate.app", "worker", "-c", "100"),
+)
 DBOS = Peer("dbos", ("dbos",))
 TEMPORAL = Peer("temporalio", ("temporalio",))
 DJANGO_TASKS_DB = Peer("django-tasks-db", ("django", "django-tasks-db", "psycopg[binary]"))
@@ -182,14 +187,7 @@ PEERS = {
         HUEY,
         Peer("taskmq-py", ("taskmq-py",), ("taskmq", "--app", "with_taskmq_py:app", "worker", "-c", "8")),
     ),
-    "postgresql": (
-        Peer(
-            "procrastinate",
-            ("procrastinate",),
-            ("procrastinate", "-a", "with_procrastinate.app", "worker", "-c", "100"),
-        ),
-        PGQUEUER,
-    ),
+    "postgresql": (PROCRASTINATE, PGQUEUER),
 }
 """The libraries, by store."""
 

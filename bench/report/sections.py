@@ -51,6 +51,16 @@ REALISTIC = Section(
         "comparison.realistic sqlite 4000",
     ],
 )
+ORDINARY = Section(
+    "An ordinary service",
+    "One producer makes requests at random times. Each inserts a row and enqueues a task in one transaction, with "
+    "psycopg. The tasks use three queues in turn, and one worker with 32 slots runs coroutines that wait 2 ms. In the "
+    "rows with PgBouncer, the producer and the worker both connect through version 1.24 in transaction mode, with "
+    "`max_prepared_statements`, and each worker polls every 50 ms. The CPU time is that of one request and its task in "
+    "the producer, the worker, the server and the pooler. A ratio is taskmq's CPU time divided by that library's. The "
+    "start latency is the median time from the enqueue to the handler.",
+    ["comparison.ordinary 600"],
+)
 HIGHEST = Section(
     "Highest rates",
     "At least 24 producers enqueue single tasks into one queue at rising rates, and four workers run handlers of 2 to "
@@ -156,6 +166,7 @@ SECTIONS = (
     *FEATURES,
     COMPARISON,
     REALISTIC,
+    ORDINARY,
     Section(
         "Fairness compared with Temporal",
         "A large customer has enqueued 1,000 tasks of 0.1 s, and one worker has 16 slots. Ten small customers then "
