@@ -6,7 +6,7 @@ The handlers do nothing, except that each task whose number is a multiple of EVE
 import os
 import time
 
-from taskmq import App
+from taskmq import App, current
 
 app = App(os.environ["URL"])
 EVERY = int(os.environ["EVERY"])
@@ -31,6 +31,13 @@ def unserved(number: int) -> None:
 @app.task(name="padded", queue="q")
 def padded(number: int, padding: str) -> None:
     """Do nothing with an argument of a typical size."""
+    _note(number)
+
+
+@app.task(name="metered", queue="q")
+def metered(number: int, cost: int) -> None:
+    """Charge a cost to the task's customer and limit."""
+    current().add_cost(cost)
     _note(number)
 
 
