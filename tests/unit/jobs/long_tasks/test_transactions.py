@@ -1,6 +1,8 @@
 """Checkpoints and messages with ``connection=``, on every SQL store."""
 
 import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 import pytest
@@ -8,8 +10,12 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from taskmq import App, MessageConflict, Retry, TaskFailed, current
+from taskmq._jobs.long_tasks import journal
 from taskmq._server.database.engine import Database
+from taskmq._stores.base import Claim
 from taskmq._stores.registry import open_schema
+from taskmq._utils.clock import SECOND
+from taskmq._worker.execution.executor import Executor
 from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 from tests.unit.server.databases import KINDS, database
@@ -102,3 +108,42 @@ def test_coroutine_stores_a_checkpoint_through_an_async_connection(tmp_path):
         with app.worker():
             credit.enqueue().result(TIMEOUT)
     assert calls == [1, 2]
+
+
+@pytest.mark.parametrize("route", ["checkpoint", "complete"])
+@pytest.mark.parametrize("ending", ["crash", "rollback", "return"])
+def test_cost_of_a_call_in_a_transaction_is_charged_once(app, begin, monkeypatch, route, ending):
+    monkeypatch.setattr(journal, "FLUSH_INTERVAL", 3600)  # the crash precedes the write in the background
+    app.queue("default").configure(partition_budget="50000/month")
+    has_committed, may_return = threading.Event(), threading.Event()
+
+    @app.task(partition="acme", retry=Retry(max_attempts=1))
+    def ask():
+        task = current()
+        with begin() as connection:
+            book(connection, 1)
+            if route == "checkpoint":
+                task.using(connection=connection).checkpoint("ask", task.add_cost, 7000)
+            else:
+                task.add_cost(7000)
+                task.complete(connection)
+            if ending == "rollback":
+                raise OSError("before the commit")
+        has_committed.set()
+        may_return.wait(TIMEOUT)
+
+    handle, customer = ask.enqueue(), app.customer("acme", queue="default")
+    if ending == "crash":
+        claim = Claim(queues=["default"], limit=1, worker="w", lease=SECOND)
+        (delivery,) = app.store.claim(claim).deliveries
+        # Nothing renews the lease or stores the outcome, so a later claim reaps the task.
+        with ThreadPoolExecutor() as pool:
+            pool.submit(Executor(app, asyncio.get_running_loop).run, delivery)
+            assert has_committed.wait(TIMEOUT)
+            until(lambda: app.store.claim(claim) and customer.info()[0].spent)
+            may_return.set()
+    else:
+        may_return.set()
+        with app.worker(), suppress(TaskFailed):
+            handle.result(TIMEOUT)
+    assert customer.info()[0].spent == 7000
