@@ -142,3 +142,27 @@ def test_process_older_than_the_record_does_not_start(name, tmp_path):
         app.task(name="ask")(lambda: None)
         with closing(app), pytest.raises(ConfigError, match=r"upgrade this process to taskmq 5\.1"):
             start(app)
+
+
+def test_credit_for_an_unknown_queue_is_rejected_and_stores_nothing():
+    app, _ = _service("1000/month")
+    with app:
+        with pytest.raises(InvalidArgument, match=r"no queue 'defualt'.*did you mean 'default'"):
+            app.customer("acme", queue="defualt").add_credit(500, key="payment")
+        assert "defualt" not in app.store.queue_names()
+        app.customer("acme", queue="default").add_credit(500, key="payment")
+        assert app.customer("acme", queue="default").info()[0].credit == 500
+
+
+@pytest.mark.parametrize("source", ["settings", "handler", "task", "plan"])
+def test_credit_can_precede_the_first_worker(source):
+    with App("memory://", queues={"models": QueueConfig()} if source == "settings" else {}) as app:
+        customer = app.customer("acme", queue="models")
+        if source == "handler":
+            app.task(name="ask", queue="models")(lambda: None)
+        elif source == "task":
+            app.ref("ask", queue="models").enqueue()
+        elif source == "plan":
+            customer.configure(budget="1000/month")
+        customer.add_credit(500, key="payment")
+        assert customer.info()[0].credit == 500
