@@ -1,8 +1,8 @@
 """Serve ever new customers for a long time, and check that nothing keeps growing.
 
-Each second, three new customers enqueue five tasks each, with keys, two orders, a limit and a plan of two seconds. One
-of the three also buys a credit. A credit does not expire, so that customer is erased after a minute, and the others
-just stay away. The retention is ten seconds.
+Each second, three new customers enqueue five tasks each, with keys, two orders and a limit. Two of them have the
+queue's budget, a sliding window of two seconds, and then stay away. The third has a monthly plan and buys a credit.
+The store must keep those until the customer is erased, which happens after a minute. The retention is ten seconds.
 
 Prints the memory of the worker and the producer, and the store's connections, records and size after each tenth of
 the time. The run fails unless each task has started exactly once.
@@ -15,7 +15,6 @@ import sys
 import threading
 import time
 from collections import Counter, deque
-from datetime import UTC, datetime
 
 from bench.support.common import Median, memory, report
 from bench.support.stores import NAMES, new_url, read_words, redis_of, server_of
@@ -26,8 +25,8 @@ from taskmq import App, Budget, Limit
 CUSTOMERS_PER_SECOND, TASKS_PER_CUSTOMER = 3, 5
 RETENTION, ERASE_AFTER, DRAIN_TIMEOUT = "10s", 60, 120
 COST = 100
-PLAN = Budget(3 * COST, 2, since=datetime(2027, 1, 1, tzinfo=UTC))
-"""A customer without a credit must wait for its next period."""
+FREE_PLAN, PAID_PLAN = Budget(3 * COST, 2), Budget(3 * COST, "month")
+"""Neither covers all tasks, so a customer waits for its window or spends its credit."""
 
 
 def enqueue_for_customer(app: App, customer_number: int) -> None:
@@ -66,7 +65,7 @@ def report_sizes(row: str, store: str, app: App, worker: Workers) -> None:
 def measure(store: str, seconds: int) -> None:
     """Enqueue at a steady rate while a worker runs."""
     with App(new_url(store)) as app:
-        app.queue("q").configure(partition_budget=PLAN)
+        app.queue("q").configure(partition_budget=FREE_PLAN)
         app.limit("provider").configure(budget="1000000/m")
         start_counts = bytearray(seconds * CUSTOMERS_PER_SECOND * TASKS_PER_CUSTOMER)
 
@@ -82,7 +81,9 @@ def measure(store: str, seconds: int) -> None:
                 for number in range(second * CUSTOMERS_PER_SECOND, (second + 1) * CUSTOMERS_PER_SECOND):
                     enqueue_for_customer(app, number)
                 buyers.append(f"customer-{second * CUSTOMERS_PER_SECOND}")
-                app.customer(buyers[-1], queue="q").add_credit(10 * COST, key=f"payment-{second}")
+                buyer = app.customer(buyers[-1], queue="q")
+                buyer.configure(budget=PAID_PLAN)
+                buyer.add_credit(10 * COST, key=f"payment-{second}")
                 if len(buyers) > ERASE_AFTER:
                     app.customer(buyers.popleft()).erase()
                 if (second + 1) % (seconds // 10) == 0:
