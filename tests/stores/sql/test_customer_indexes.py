@@ -45,7 +45,8 @@ def test_reads_on_postgresql_cover_only_the_customers_rows(has_statistics):
 
 def add_customers(app, numbers):
     """Give each customer a finished and a waiting task, both inside and outside an order."""
-    calls = [app.ref("job", partition=f"c{number}", ordered_by=order) for number in numbers for order in (None, "o")]
+    customers = [f"c{number}" for number in numbers]
+    calls = [app.ref("job", partition=name, ordered_by=order) for name in customers for order in (None, name)]
     app.enqueue_many(call.message() for call in calls)
     while deliveries := app.store.claim(Claim(queues=["default"], limit=500, worker="w")).deliveries:
         app.store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries]))
