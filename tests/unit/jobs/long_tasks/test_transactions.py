@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from taskmq import App, MessageConflict, Retry, TaskFailed, current
+from taskmq import App, MessageConflict, Retry, TaskFailed, TaskState, current
 from taskmq._jobs.long_tasks import journal
 from taskmq._server.database.engine import Database
 from taskmq._stores.base import Claim
@@ -110,40 +110,52 @@ def test_coroutine_stores_a_checkpoint_through_an_async_connection(tmp_path):
     assert calls == [1, 2]
 
 
-@pytest.mark.parametrize("route", ["checkpoint", "complete"])
+def ask_in_checkpoint(task, connection):
+    task.using(connection=connection).checkpoint("ask", task.add_cost, 7000)
+
+
+def ask_before_a_cursor(task, connection):
+    task.add_cost(7000)
+    task.advance("rows", task.cursor("rows", default=0) + 1)
+    task.using(connection=connection).checkpoint("save", str)
+
+
+def ask_and_complete(task, connection):
+    task.add_cost(7000)
+    task.complete(connection)
+
+
+@pytest.mark.parametrize("ask", [ask_in_checkpoint, ask_before_a_cursor, ask_and_complete])
 @pytest.mark.parametrize("ending", ["crash", "rollback", "return"])
-def test_cost_of_a_call_in_a_transaction_is_charged_once(app, begin, monkeypatch, route, ending):
+def test_cost_of_a_call_in_a_transaction_is_charged_once(app, begin, monkeypatch, ask, ending):
     monkeypatch.setattr(journal, "FLUSH_INTERVAL", 3600)  # the crash precedes the write in the background
     app.queue("default").configure(partition_budget="50000/month")
     has_committed, may_return = threading.Event(), threading.Event()
 
     @app.task(partition="acme", retry=Retry(max_attempts=1))
-    def ask():
-        task = current()
+    def answer():
         with begin() as connection:
             book(connection, 1)
-            if route == "checkpoint":
-                task.using(connection=connection).checkpoint("ask", task.add_cost, 7000)
-            else:
-                task.add_cost(7000)
-                task.complete(connection)
+            ask(current(), connection)
             if ending == "rollback":
                 raise OSError("before the commit")
         has_committed.set()
-        may_return.wait(TIMEOUT)
+        if ending == "crash":
+            may_return.wait()
 
-    handle, customer = ask.enqueue(), app.customer("acme", queue="default")
+    handle, customer = answer.enqueue(), app.customer("acme", queue="default")
     if ending == "crash":
         claim = Claim(queues=["default"], limit=1, worker="w", lease=SECOND)
         (delivery,) = app.store.claim(claim).deliveries
         # Nothing renews the lease or stores the outcome, so a later claim reaps the task.
         with ThreadPoolExecutor() as pool:
             pool.submit(Executor(app, asyncio.get_running_loop).run, delivery)
-            assert has_committed.wait(TIMEOUT)
-            until(lambda: app.store.claim(claim) and customer.info()[0].spent)
-            may_return.set()
+            try:
+                assert has_committed.wait(TIMEOUT)
+                until(lambda: app.store.claim(claim) and customer.info()[0].spent)
+            finally:
+                may_return.set()
     else:
-        may_return.set()
-        with app.worker(), suppress(TaskFailed):
-            handle.result(TIMEOUT)
+        with app.worker():
+            until(lambda: handle.state() is (TaskState.FAILED if ending == "rollback" else TaskState.SUCCEEDED))
     assert customer.info()[0].spent == 7000
