@@ -262,6 +262,14 @@ def test_credit_follows_the_transaction(shop):
     assert customer.info()[0].credit == 500
 
 
+def test_credit_can_follow_the_plan_that_creates_its_queue(shop):
+    customer = shop.app.customer("acme", queue="models")
+    with shop.atomic():
+        customer.configure(budget="1000/month")
+        customer.add_credit(500, key="payment")
+    assert customer.info()[0].remaining == 1500
+
+
 def test_duplicates_and_rejections_show_at_the_call(shop):
     keyed = shop.send.using(key="k")
     shop.app.queue("small").configure(max_queued=1)

@@ -147,7 +147,7 @@ def test_process_older_than_the_record_does_not_start(name, tmp_path):
 def test_credit_for_an_unknown_queue_is_rejected_and_stores_nothing():
     app, _ = _service("1000/month")
     with app:
-        with pytest.raises(InvalidArgument, match=r"no queue 'defualt'.*did you mean 'default'"):
+        with pytest.raises(InvalidArgument, match=r"'defualt' does not exist.*did you mean 'default'"):
             app.customer("acme", queue="defualt").add_credit(500, key="payment")
         assert "defualt" not in app.store.queue_names()
         app.customer("acme", queue="default").add_credit(500, key="payment")
