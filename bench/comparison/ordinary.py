@@ -31,6 +31,8 @@ ROUNDS, CONCURRENCY, WARM_UP_TASKS = 3, 32, 60
 SCHEMA = "place0"  # the pooler has a database of this name
 POLL_INTERVAL = 0.05
 """How often the other libraries poll behind the pooler, where LISTEN does not work. This is taskmq's interval."""
+SETTLE_TIME = 0.15
+"""The time in which a worker stores the outcomes that it has buffered."""
 MIN_RATE_SHARE = 0.8
 """A round in which the producer has reached less than this share of the rate is marked."""
 
@@ -83,8 +85,9 @@ class Service:
         while len(latencies) < tasks:
             if self._worker.poll() is not None or time.monotonic() > began + TIMEOUT:
                 raise RuntimeError(f"the worker of {self._peer.name} stopped or timed out after {len(latencies)} tasks")
-            time.sleep(0.15)  # this includes the outcomes that a worker buffers
+            time.sleep(0.01)
             latencies += map(float, self._marks.readlines())
+        time.sleep(SETTLE_TIME)
         return Result((_cpu_time_of_children() - cpu_time) / tasks, statistics.median(latencies), reached_rate)
 
 

@@ -1,11 +1,11 @@
-"""Serve ever new customers for a long time, and check that nothing keeps growing.
+"""Serve ever new customers for a long time, and show whether anything keeps growing.
 
 Each second, three new customers enqueue five tasks each, with keys, two orders and a limit. Two of them have the
 queue's budget, a sliding window of two seconds, and then stay away. The third has a monthly plan and buys a credit.
 The store must keep those until the customer is erased, which happens after a minute. The retention is ten seconds.
 
 Prints the memory of the worker and the producer, and the store's connections, records and size after each tenth of
-the time. The run fails unless each task has started exactly once.
+the time. The run fails if a task has not started, or if an erasure is incomplete.
 
 python -m bench.customers.soak [postgresql] [redis] [SECONDS]
 """
@@ -32,7 +32,7 @@ FREE_PLAN, PAID_PLAN = Budget(3 * COST, 2), Budget(3 * COST, "month")
 def enqueue_for_customer(app: App, customer_number: int) -> None:
     """Enqueue a new customer's tasks. Their numbers are unique among all customers."""
     customer = f"customer-{customer_number}"
-    task = app.ref("metered", queue="q", retention=RETENTION, partition=customer, limit=Limit("provider", cost=COST))
+    task = app.ref("add_cost", queue="q", retention=RETENTION, partition=customer, limit=Limit("provider", cost=COST))
     for number in range(customer_number * TASKS_PER_CUSTOMER, (customer_number + 1) * TASKS_PER_CUSTOMER):
         task.using(key=f"request-{number}", ordered_by=f"{customer}-{number % 2}").enqueue(number, COST)
 
@@ -85,8 +85,9 @@ def measure(store: str, seconds: int) -> None:
                 buyer.configure(budget=PAID_PLAN)
                 buyer.add_credit(10 * COST, key=f"payment-{second}")
                 if len(buyers) > ERASE_AFTER:
-                    app.customer(buyers.popleft()).erase()
-                if (second + 1) % (seconds // 10) == 0:
+                    erasure = app.customer(buyers.popleft()).erase()
+                    assert not erasure.remaining, erasure.remaining
+                if (second + 1) % max(1, seconds // 10) == 0:
                     report_sizes(f"{NAMES[store]}, {(time.monotonic() - began) / 60:.1f} min", store, app, worker)
                 time.sleep(max(0.0, began + second + 1 - time.monotonic()))
             reader.join(DRAIN_TIMEOUT)

@@ -43,12 +43,13 @@ class Peer:
         if not self.packages:
             return sys.executable
         install_folder = HOME / self.name
-        if not (install_folder / "ready").exists():
+        marker, package_list = install_folder / "ready", " ".join(self.packages)
+        if not marker.exists() or marker.read_text() != package_list:
             print(f"making {install_folder}", flush=True)
             subprocess.run([sys.executable, "-m", "venv", "--clear", install_folder], check=True)
             pip = [f"{install_folder}/bin/pip", "install", "--quiet", "--disable-pip-version-check"]
             subprocess.run([*pip, *self.packages, "hiredis"], check=True)
-            (install_folder / "ready").touch()
+            marker.write_text(package_list)
         return str(install_folder / "bin/python")
 
     @cache  # noqa: B019  # there are ten of them

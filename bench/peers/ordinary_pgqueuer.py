@@ -4,6 +4,7 @@
 
 import json
 from datetime import timedelta
+from functools import cache
 
 import asyncpg
 import ordinary_service as service
@@ -40,8 +41,13 @@ def work():
     uvloop.run(run_worker())
 
 
+@cache
+def queries_of(connection):
+    return SyncQueries(SyncPsycopgDriver(connection))
+
+
 def enqueue(connection, queue, **arguments):
-    SyncQueries(SyncPsycopgDriver(connection)).enqueue(queue, json.dumps(arguments).encode())
+    queries_of(connection).enqueue(queue, json.dumps(arguments).encode())
 
 
 def publish():

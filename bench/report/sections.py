@@ -58,7 +58,8 @@ ORDINARY = Section(
     "rows with PgBouncer, the producer and the worker both connect through version 1.24 in transaction mode, with "
     "`max_prepared_statements`, and each worker polls every 50 ms. The CPU time is that of one request and its task in "
     "the producer, the worker, the server and the pooler. A ratio is taskmq's CPU time divided by that library's. The "
-    "start latency is the median time from the enqueue to the handler.",
+    "start latency is the median time from the enqueue to the handler. A round takes three seconds on new tables, so "
+    "it omits most periodic work.",
     ["comparison.ordinary 600"],
 )
 HIGHEST = Section(

@@ -34,8 +34,8 @@ def padded(number: int, padding: str) -> None:
     _note(number)
 
 
-@app.task(name="metered", queue="q")
-def metered(number: int, cost: int) -> None:
+@app.task(name="add_cost", queue="q")
+def add_cost(number: int, cost: int) -> None:
     """Charge a cost to the task's customer and limit."""
     current().add_cost(cost)
     _note(number)
