@@ -33,6 +33,7 @@ REGRESSION_SEEDS = {
     938654674: "an outage delays the last events of a task until its worker's grace period has ended",
     435585826: "a task waits in its order behind a task whose customer is at its maximum",
     77325560: "a task starts on the budget that a waiting task has returned",
+    963064646: "a queue's first partition arrives with a delayed task, after another task was parked",
 }
 
 

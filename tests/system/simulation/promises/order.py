@@ -113,7 +113,8 @@ def _may_be_parked_before_turns(history: History, attempt: Attempt) -> bool:
     return bool(attempt.spec.limit) and any(
         other.context.partition
         and other.context.queue == attempt.context.queue
-        and attempt.spec.submitted_at < other.spec.acknowledged_at < attempt.started_at
+        and attempt.spec.submitted_at < other.spec.acknowledged_at + other.spec.options.get("delay", 0)
+        and other.spec.acknowledged_at < attempt.started_at
         for other in history.attempts
     )
 
