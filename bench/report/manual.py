@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
+from bench.report.sections import ORDINARY
 from bench.report.tables import format_table, read_cells
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -71,6 +72,20 @@ The start latency is the median time from `enqueue()` to the handler, at 200 tas
 
 On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, it runs as many as pgqueuer, but
 needs a quarter more CPU time and starts them later. Single enqueues are faster with pgqueuer and with huey.
+
+## An ordinary service
+
+*What does a task cost as teams deploy PostgreSQL?* Each request inserts a row and enqueues a task in one transaction,
+into one of three queues. The processes connect directly, or all through PgBouncer in transaction mode, where each
+worker polls every 50 ms. The CPU time is that of one request and its task in all processes, with {ordinary_version}
+(`python -m bench.comparison.ordinary`).
+
+{ordinary}
+
+taskmq needs more CPU time than pgqueuer and Procrastinate here, and with direct connections it starts tasks later. Its
+enqueue checks the queue's settings, its claim keeps the order among the queues, and its producer notifies the worker
+only after the commit. Behind the pooler, the polls cause most of the start latency, so
+[connect workers directly](../operation/sql.md#pgbouncer) if you can.
 
 ## Ordered tasks
 
@@ -142,6 +157,19 @@ def _label_libraries(results: str) -> dict[str, str]:
     return same_work | {row: f"{row}, with keys and orders" for row in rows if row in own_rows}
 
 
+def _ordinary_service(results: str) -> str:
+    """Return the table of the ordinary service, with all its rows and columns."""
+    cells = read_cells(results, ORDINARY.title)
+    rows, columns = {cell.row: cell.row for cell in cells}, {cell.column: cell.column for cell in cells}
+    return _select(results, ORDINARY.title, rows, columns)
+
+
+def _version_of(results: str, title: str) -> str:
+    """Return the version that a section has run. Only a section that was measured separately names its own."""
+    section = results.partition(f"## {title}\n")[2].partition("\n## ")[0]
+    return re.findall(r"taskmq \d+\.\d+\.\d+", section + results)[0]
+
+
 def page_text(results: str) -> str:
     """Return the manual's page, given the text of ``bench/results.md``."""
     stores = {name: name for name in STORES}
@@ -164,6 +192,8 @@ def page_text(results: str) -> str:
         highest=_rates_by_store(results),
         floods=_select(results, "Floods", floods, stores),
         realistic=_select(results, "A realistic workload", libraries, measures),
+        ordinary=_ordinary_service(results),
+        ordinary_version=_version_of(results, ORDINARY.title),
         groups=_select(results, "Many customers", groups, {name: name for name in ("Redis", "PostgreSQL")}),
     )
 

@@ -171,7 +171,7 @@ def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
 
 def with_section(page: str, section: Section, output: Output) -> str:
     """Return the page with a new table for a section. A new section follows the other tables."""
-    text = section_text(section, [*output, f"Machine: {machine()}."])
+    text = section_text(section, [*output, f"Machine: {machine()}, with taskmq {taskmq.__version__}."])
     before, heading, rest = page.partition(f"## {section.title}\n")
     if not heading:
         return page.replace(LIMITS_HEADING, f"{text}\n\n{LIMITS_HEADING}")

@@ -229,8 +229,8 @@ SECTIONS = (
 )
 
 METHOD = """\
-`make bench` measures these tables in {minutes:.0f} minutes. Unless a table names another machine, the producers, \
-workers and stores shared {machine}. It ran {versions}. Tasks have 100 bytes of arguments unless a \
+`make bench` measures these tables in {minutes:.0f} minutes. Unless a table names another machine or version, the \
+producers, workers and stores shared {machine}. It ran {versions}. Tasks have 100 bytes of arguments unless a \
 section says otherwise. SQLite flushes each commit to disk. Except for the highest rates, PostgreSQL and MariaDB have \
 their durable settings with their data directories in memory, and Redis has no persistence. \
 Expect lower rates for single calls across a network and on slower disks. \

@@ -139,6 +139,16 @@ def test_conclusions_on_the_same_work_hold() -> None:
     assert figures["taskmq, PostgreSQL", "Start latency"] > figures["pgqueuer, PostgreSQL", "Start latency"]
 
 
+def test_conclusions_on_the_ordinary_service_hold() -> None:
+    cells = read_cells(manual.PAGE.read_text(), "An ordinary service")
+    own_values = {(cell.store, cell.column): cell.value for cell in cells if cell.library == "taskmq"}
+    other_cells = [cell for cell in cells if cell.library != "taskmq"]
+    assert len(other_cells) == 16
+    for cell in other_cells:
+        if "CPU" in cell.column or cell.store == "direct":
+            assert own_values[cell.store, cell.column] > cell.value, cell
+
+
 def test_guides_state_the_published_costs_of_an_overload_and_of_the_celery_bridge() -> None:
     results = manual.RESULTS.read_text()
     (overload_ratio,) = re.findall(r"^\| twice that rate offered: throughput \|.*?([\d.]+) ×", results, re.MULTILINE)
