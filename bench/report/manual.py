@@ -167,7 +167,7 @@ def _ordinary_service(results: str) -> str:
 def _version_of(results: str, title: str) -> str:
     """Return the version that a section has run. Only a section that was measured separately names its own."""
     section = results.partition(f"## {title}\n")[2].partition("\n## ")[0]
-    return re.findall(r"taskmq \d+\.\d+\.\d+", section + results)[0]
+    return str(re.findall(r"taskmq \d+\.\d+\.\d+", section + results)[0])
 
 
 def page_text(results: str) -> str:
