@@ -82,9 +82,8 @@ worker polls every 50 ms. The CPU time is that of one request and its task in al
 
 {ordinary}
 
-taskmq needs more CPU time than pgqueuer and Procrastinate here, and with direct connections it starts tasks later. Its
-enqueue checks the queue's settings, its claim keeps the order among the queues, and its producer notifies the worker
-only after the commit. Behind the pooler, the polls cause most of the start latency, so
+taskmq needs more CPU time than pgqueuer and Procrastinate here, and with direct connections it starts tasks later.
+Every library starts tasks later behind the pooler, where its worker polls, so
 [connect workers directly](../operation/sql.md#pgbouncer) if you can.
 
 ## Ordered tasks

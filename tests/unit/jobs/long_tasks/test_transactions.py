@@ -133,7 +133,7 @@ def test_cost_of_a_call_in_a_transaction_is_charged_once(app, begin, monkeypatch
     has_committed, may_return = threading.Event(), threading.Event()
 
     @app.task(partition="acme", retry=Retry(max_attempts=1))
-    def answer():
+    def book_and_ask():
         with begin() as connection:
             book(connection, 1)
             ask(current(), connection)
@@ -143,7 +143,7 @@ def test_cost_of_a_call_in_a_transaction_is_charged_once(app, begin, monkeypatch
         if ending == "crash":
             may_return.wait()
 
-    handle, customer = answer.enqueue(), app.customer("acme", queue="default")
+    handle, customer = book_and_ask.enqueue(), app.customer("acme", queue="default")
     if ending == "crash":
         claim = Claim(queues=["default"], limit=1, worker="w", lease=SECOND)
         (delivery,) = app.store.claim(claim).deliveries
