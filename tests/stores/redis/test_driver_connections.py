@@ -4,6 +4,7 @@ import gc
 import secrets
 import sys
 import threading
+import weakref
 from typing import Any
 
 import pytest
@@ -69,6 +70,23 @@ def test_a_connection_is_used_for_a_minute_at_most(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr("taskmq._stores.redis.client.connection.MAX_CONNECTION_AGE", 0.0)
     assert opened.take() is not connection
     opened.close()
+
+
+def test_replaced_connection_frees_its_buffer_without_the_garbage_collector(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A quiet process may not collect its old objects for days, and replaces each connection every minute."""
+    opened = server()
+    connection = opened.take()
+    parser = weakref.ref(connection._parser)
+    opened.put(connection)
+    del connection
+    monkeypatch.setattr("taskmq._stores.redis.client.connection.MAX_CONNECTION_AGE", 0.0)
+    gc.disable()
+    try:
+        opened.put(opened.take())
+        assert parser() is None
+    finally:
+        gc.enable()
+        opened.close()
 
 
 def test_busy_connection_closes_on_return_to_closed_store() -> None:
