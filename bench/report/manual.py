@@ -33,7 +33,7 @@ measure one part of that path. An empty cell was not measured.
 
 {highest}
 
-Redis is the fastest store in every row. For higher rates, enqueue in batches and
+Redis is the fastest store in every row that has its figure. For higher rates, enqueue in batches and
 [use several queues](../operation/capacity.md#many-customers-on-one-queue). These are the methods of the rows:
 
 * **Plain tasks** (`python -m bench.fleet --durable`). {highest_method}
@@ -45,8 +45,8 @@ Redis is the fastest store in every row. For higher rates, enqueue in batches an
   each commit to disk, and RabbitMQ has quorum queues and publisher confirms.
 * **A worker alone** (the same command). One worker with its default settings runs a backlog of handlers that do
   nothing. SQLite has `synchronous=normal`.
-* **A single order** (`python -m bench.throughput.ordered`). All tasks have the same `ordered_by` value, so each starts
-  only after the outcome of the previous one is stored.
+* **A single order** (`python -m bench.throughput.ordered`, with {order_version}). All tasks have the same
+  `ordered_by` value, so each starts only after the outcome of the previous one is stored.
 
 ## Floods
 
@@ -70,19 +70,21 @@ The start latency is the median time from `enqueue()` to the handler, at 200 tas
 
 {realistic}
 
-On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, it runs as many as pgqueuer, but
-needs a quarter more CPU time and starts them later. Single enqueues are faster with pgqueuer and with huey.
+On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, it runs slightly more than pgqueuer, but
+needs more CPU time and starts them later. Single enqueues are faster with pgqueuer, and on SQLite with huey. If SQLite
+flushes each commit, they are as fast with taskmq-py.
 
 ## An ordinary service
 
 *What does a task cost as teams deploy PostgreSQL?* Each request inserts a row and enqueues a task in one transaction,
 into one of three queues. The processes connect directly, or all through PgBouncer in transaction mode, where each
-worker polls every 50 ms. The CPU time is that of one request and its task in all processes, with {ordinary_version}
+worker polls every 50 ms. The CPU time is that of one request and its task in all processes
 (`python -m bench.comparison.ordinary`).
 
 {ordinary}
 
-taskmq needs more CPU time than pgqueuer and Procrastinate here, and with direct connections it starts tasks later.
+taskmq needs more CPU time than pgqueuer and Procrastinate here, although the gap is small with direct connections at
+20 tasks a second. At that rate, both start a task in about half of taskmq's time if they are connected directly.
 Every library starts tasks later behind the pooler, where its worker polls, so
 [connect workers directly](../operation/sql.md#pgbouncer) if you can.
 
@@ -94,7 +96,8 @@ whose enqueues share their round trips (`python -m bench.fleet`).
 
 {groups}
 
-taskmq is faster than graphile-worker and Procrastinate, and slightly slower than GroupMQ, which runs on Node.js.
+taskmq is faster than graphile-worker and Procrastinate, and reaches three quarters of the rate of GroupMQ, which runs
+on Node.js.
 To size your own deployment, read [Capacity planning](../operation/capacity.md) and run `taskmq bench`.
 """
 """The conclusions are written by hand. Tests compare them with the figures."""
@@ -192,7 +195,7 @@ def page_text(results: str) -> str:
         floods=_select(results, "Floods", floods, stores),
         realistic=_select(results, "A realistic workload", libraries, measures),
         ordinary=_ordinary_service(results),
-        ordinary_version=_version_of(results, ORDINARY.title),
+        order_version=_version_of(results, "Ordered partitions"),
         groups=_select(results, "Many customers", groups, {name: name for name in ("Redis", "PostgreSQL")}),
     )
 

@@ -123,10 +123,10 @@ def test_conclusions_on_rates_and_floods_hold() -> None:
     highest_rates = sorted(read_cells(page, "Highest rates"), key=lambda cell: cell.value)
     assert {cell.column for cell in highest_rates} == {*manual.ALL_STORES}
     fastest_stores = {cell.row: cell.column for cell in highest_rates}
-    assert {*fastest_stores.values()} == {"Redis"}
+    assert {fastest_stores[cell.row] for cell in highest_rates if cell.column == "Redis"} == {"Redis"}
     rates = {(cell.row, cell.column): cell.value for cell in read_cells(page, "Ordered tasks")}
     assert rates["taskmq", "PostgreSQL"] == max(rate for (_, store), rate in rates.items() if store == "PostgreSQL")
-    assert 0.8 < rates["taskmq", "Redis"] / rates["GroupMQ", "Redis"] < 1
+    assert rates["taskmq", "Redis"] / rates["GroupMQ", "Redis"] == pytest.approx(0.75, abs=0.05)
 
 
 def test_conclusions_on_the_same_work_hold() -> None:
@@ -135,7 +135,7 @@ def test_conclusions_on_the_same_work_hold() -> None:
     for library in ("celery", "dramatiq"):
         assert figures["taskmq, Redis", "Throughput"] > figures[f"{library}, Redis", "Throughput"]
     pgqueuer_rate = figures["pgqueuer, PostgreSQL", "Throughput"]
-    assert figures["taskmq, PostgreSQL", "Throughput"] == pytest.approx(pgqueuer_rate, rel=0.1)
+    assert 1 < figures["taskmq, PostgreSQL", "Throughput"] / pgqueuer_rate < 1.25
     assert figures["taskmq, PostgreSQL", "Start latency"] > figures["pgqueuer, PostgreSQL", "Start latency"]
 
 
@@ -145,8 +145,11 @@ def test_conclusions_on_the_ordinary_service_hold() -> None:
     other_cells = [cell for cell in cells if cell.library != "taskmq"]
     assert len(other_cells) == 16
     for cell in other_cells:
-        if "CPU" in cell.column or cell.store == "direct":
-            assert own_values[cell.store, cell.column] > cell.value, cell
+        share = cell.value / own_values[cell.store, cell.column]
+        if "CPU" in cell.column:
+            assert share < 1, cell
+        elif (cell.store, cell.column) == ("direct", "start latency at 20 a second"):
+            assert share == pytest.approx(0.5, abs=0.15), cell
 
 
 def test_guides_state_the_published_costs_of_an_overload_and_of_the_celery_bridge() -> None:
