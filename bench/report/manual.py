@@ -33,7 +33,7 @@ measure one part of that path. An empty cell was not measured.
 
 {highest}
 
-Redis is the fastest store in every row that has its figure. For higher rates, enqueue in batches and
+Redis is the fastest store in every row. For higher rates, enqueue in batches and
 [use several queues](../operation/capacity.md#many-customers-on-one-queue). These are the methods of the rows:
 
 * **Plain tasks** (`python -m bench.fleet --durable`). {highest_method}
@@ -45,8 +45,8 @@ Redis is the fastest store in every row that has its figure. For higher rates, e
   each commit to disk, and RabbitMQ has quorum queues and publisher confirms.
 * **A worker alone** (the same command). One worker with its default settings runs a backlog of handlers that do
   nothing. SQLite has `synchronous=normal`.
-* **A single order** (`python -m bench.throughput.ordered`, with {order_version}). All tasks have the same
-  `ordered_by` value, so each starts only after the outcome of the previous one is stored.
+* **A single order** (`python -m bench.throughput.ordered`). All tasks have the same `ordered_by` value, so each starts
+  only after the outcome of the previous one is stored.
 
 ## Floods
 
@@ -166,12 +166,6 @@ def _ordinary_service(results: str) -> str:
     return _select(results, ORDINARY.title, rows, columns)
 
 
-def _version_of(results: str, title: str) -> str:
-    """Return the version that a section has run. Only a section that was measured separately names its own."""
-    section = results.partition(f"## {title}\n")[2].partition("\n## ")[0]
-    return str(re.findall(r"taskmq \d+\.\d+\.\d+", section + results)[0])
-
-
 def page_text(results: str) -> str:
     """Return the manual's page, given the text of ``bench/results.md``."""
     stores = {name: name for name in STORES}
@@ -195,7 +189,6 @@ def page_text(results: str) -> str:
         floods=_select(results, "Floods", floods, stores),
         realistic=_select(results, "A realistic workload", libraries, measures),
         ordinary=_ordinary_service(results),
-        order_version=_version_of(results, "Ordered partitions"),
         groups=_select(results, "Many customers", groups, {name: name for name in ("Redis", "PostgreSQL")}),
     )
 

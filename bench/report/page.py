@@ -1,7 +1,7 @@
 """Run the benchmarks of ``bench/report/sections.py``, and write ``bench/results.md`` and the manual's summary.
 
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
-Omissions and failed commands are listed below the table. A run takes about 50 minutes on two cores.
+Omissions and failed commands are listed below the table. A run takes 50 to 90 minutes on two cores.
 
     python -m bench.report.page [--try] [--section TITLE]…
 

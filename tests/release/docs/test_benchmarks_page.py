@@ -123,7 +123,7 @@ def test_conclusions_on_rates_and_floods_hold() -> None:
     highest_rates = sorted(read_cells(page, "Highest rates"), key=lambda cell: cell.value)
     assert {cell.column for cell in highest_rates} == {*manual.ALL_STORES}
     fastest_stores = {cell.row: cell.column for cell in highest_rates}
-    assert {fastest_stores[cell.row] for cell in highest_rates if cell.column == "Redis"} == {"Redis"}
+    assert {*fastest_stores.values()} == {"Redis"}
     rates = {(cell.row, cell.column): cell.value for cell in read_cells(page, "Ordered tasks")}
     assert rates["taskmq", "PostgreSQL"] == max(rate for (_, store), rate in rates.items() if store == "PostgreSQL")
     assert rates["taskmq", "Redis"] / rates["GroupMQ", "Redis"] == pytest.approx(0.75, abs=0.05)
