@@ -72,7 +72,7 @@ The start latency is the median time from `enqueue()` to the handler, at 200 tas
 
 On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, it runs slightly more than pgqueuer, but
 needs more CPU time and starts them later. Single enqueues are faster with pgqueuer, and on SQLite with huey. If SQLite
-flushes each commit, they are as fast with taskmq-py.
+flushes each commit, the library taskmq-py enqueues as fast as taskmq.
 
 ## An ordinary service
 
