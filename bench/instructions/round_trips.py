@@ -28,6 +28,7 @@ from taskmq import App, Debounce, Encrypted, Limit, current
 from taskmq._stores.base import WorkerInfo
 from taskmq._stores.sql.postgresql import commit_watcher, listener
 from taskmq.web import Access, Dashboard, snapshot
+from taskmq.web.history import History
 from taskmq.web.http import Request
 from tests.support.counting_proxy import CountingProxy
 
@@ -41,11 +42,11 @@ BUDGETS: dict[str, tuple[int | None, ...]] = {
     "send": (4, 5, 5),
     "state": (2, 1, 1),
     "new schedule": (3, 3, 3),
-    "page /queues/q": (32, 36, 36),
-    "page /partitions": (95, 211, 235),
-    "page /limits": (12, 23, 23),
-    "page /tasks": (26, 24, 24),
-    "page of a task": (38, 60, 62),
+    "page /queues/q": (32, 34, 34),
+    "page /partitions": (94, 208, 232),
+    "page /limits": (11, 20, 20),
+    "page /tasks": (25, 21, 21),
+    "page of a task": (37, 57, 59),
     "tasks of a customer": (15, 6, 6),
     "info of a customer": (13, 12, 12),
     "why": (13, 31, 33),
@@ -99,7 +100,9 @@ def count_in_operation(app: App, proxy: CountingProxy) -> Counts:
     """Count the pages and listings, among the tasks of several customers."""
 
     def get_page(path: str) -> None:
-        with closing(Dashboard(app, access=lambda request: Access("kim"))) as dashboard:
+        dashboard = Dashboard(app, access=lambda request: Access("kim"))
+        # No samples are recorded, because a chart needs one more read when the newest one is from an earlier interval.
+        with closing(dashboard), patch.object(History, "start"):
             assert dashboard.answer(Request(method="GET", path=path, query={})).status == 200, path
 
     def task_of(customer: str) -> Any:
