@@ -1,4 +1,4 @@
-"""A real RabbitMQ for tests, started on first use and stopped when the process exits.
+"""A real RabbitMQ for tests, started on first use and stopped when that group of tests ends.
 
 It listens only on loopback and has its own ports, Erlang name server, cookie and folder. It takes 10 to 45 seconds to
 start, so most tests that need it run in one process (see ``GROUP``).
@@ -288,6 +288,13 @@ def _definitions(policies: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
 def rabbitmq_server() -> RabbitServer:
     """The server of this process."""
     return RabbitServer(policies=POLICIES, management=True)
+
+
+def stop_rabbitmq_server() -> None:
+    """Stop the server of this process if it runs. The next call of ``rabbitmq_server`` starts an empty one."""
+    if rabbitmq_server.cache_info().currsize:
+        rabbitmq_server().stop()
+        rabbitmq_server.cache_clear()
 
 
 @contextmanager

@@ -9,7 +9,7 @@ import pytest
 from taskmq import App, Debounce, Limit, current
 from taskmq._stores.base import Claim
 from taskmq.testing import Sandbox
-from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.servers import redis_server
 from tests.support.waiting import until
 
@@ -179,7 +179,9 @@ def test_one_task_without_a_partition_is_found_among_many(app, caplog):
     assert reported_options(app, caplog) == ["partition"]
 
 
-@pytest.mark.parametrize("store", ["rabbitmq", "rabbitmq-state", "redis"])
+@pytest.mark.parametrize(
+    "store", [pytest.param("rabbitmq", marks=GROUP), pytest.param("rabbitmq-state", marks=GROUP), "redis"]
+)
 def test_operators_retry_runs_the_task_on_other_stores(store, tmp_path):
     url = redis_server().url() if store == "redis" else rabbitmq_server().url()
     if store == "rabbitmq-state":
