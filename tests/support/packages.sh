@@ -16,7 +16,7 @@ needs mariadb-server command -v mariadbd
 needs rabbitmq-server command -v rabbitmq-server
 needs pgbouncer command -v pgbouncer
 needs nginx command -v nginx
-needs chromium command -v chromium
+needs chromium-headless-shell command -v chromium-headless-shell
 needs prometheus command -v promtool
 needs libmariadb-dev pkg-config --exists libmariadb  # this and the next three compile mysqlclient
 needs pkg-config command -v pkg-config

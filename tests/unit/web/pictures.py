@@ -5,7 +5,6 @@ A worker runs a small shop on SQLite for that long, and the dashboard records th
 
 import logging
 import random
-import shutil
 import sys
 import time
 from collections.abc import Iterator
@@ -21,6 +20,7 @@ from playwright.sync_api import sync_playwright
 
 from taskmq import App, Dead, Limit, QueueConfig, current, failed
 from taskmq.web import Access, Dashboard
+from tests.support.chromium import chromium_program
 
 IMAGES = Path(__file__).parents[3] / "docs" / "images"
 DEFAULT_MINUTES = 14
@@ -125,7 +125,7 @@ def running_shop(folder: str, minutes: float) -> Iterator[Shop]:
 def take_pictures(shop: Shop) -> None:
     """Replace the pictures in the manual. Each ends above the footer, which has the path of the store."""
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-gpu"])
+        browser = playwright.chromium.launch(executable_path=chromium_program(), args=["--disable-gpu"])
         page = browser.new_page(base_url=shop.address, viewport={"width": 1280, "height": 600})
 
         def save(name: str, max_height: int = 1100) -> None:
