@@ -131,6 +131,7 @@ class PostgresServer(SqlServer):
             os.chmod(self.folder, 0o755)
             folder = self._accessible_programs(folder)
         self._programs = folder
+        self._wiping_connection: Any = None
         self._data = f"{self.folder}/data"
         if follows is None:
             arguments = ["-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"]
@@ -168,6 +169,7 @@ class PostgresServer(SqlServer):
 
     def start(self, *, largest_file: int | None = None) -> None:
         """Start the server and wait for it. ``largest_file`` limits file sizes in bytes, to simulate a full disk."""
+        self._close_wiping_connection()
         log = Path(self.folder) / "log"
         settings = {
             "listen_addresses": "",
@@ -217,6 +219,7 @@ class PostgresServer(SqlServer):
         """Stop the server and remove its folder. Do nothing in a forked child, which does not own the server."""
         if os.getpid() != self._owner:
             return
+        self._close_wiping_connection()
         if self._process.poll() is None:
             self._process.send_signal(3)  # SIGQUIT: immediate
             self._process.wait(TIMEOUT)
@@ -246,16 +249,22 @@ class PostgresServer(SqlServer):
     def _wipe(self, schema: str) -> None:
         import psycopg
 
-        with psycopg.connect(self.dsn(), autocommit=True) as connection:
-            connection.execute(f"SET search_path={schema}")
-            connection.execute("SET synchronous_commit=off")
-            names = connection.execute(
-                "SELECT tablename FROM pg_tables WHERE schemaname=%s AND tablename<>'taskmq_schema'", (schema,)
-            ).fetchall()
-            for (name,) in names:
-                connection.execute(f"DELETE FROM {name}")
-            connection.execute(f"DELETE FROM taskmq_schema WHERE version>={PLANS_RELEASE}")
-            connection.execute("SELECT setval('taskmq_seq', 1, false)")
+        if self._wiping_connection is None:  # a new connection would spend most of its time on reading the catalog
+            self._wiping_connection = psycopg.connect(self.dsn(), autocommit=True, options="-csynchronous_commit=off")
+        connection = self._wiping_connection
+        tables = connection.execute(
+            "SELECT tablename FROM pg_tables WHERE schemaname=%s AND tablename<>'taskmq_schema'", (schema,)
+        ).fetchall()
+        connection.execute(
+            "".join(f"DELETE FROM {schema}.{table};" for (table,) in tables)
+            + f"DELETE FROM {schema}.taskmq_schema WHERE version>={PLANS_RELEASE};"
+            + f"SELECT setval('{schema}.taskmq_seq', 1, false)"
+        )
+
+    def _close_wiping_connection(self) -> None:
+        if self._wiping_connection is not None:
+            self._wiping_connection.close()
+            self._wiping_connection = None
 
     def numbers(self, count: int) -> str:
         """Return SQL for a table ``s`` with the numbers ``n`` from 1 to ``count``."""
