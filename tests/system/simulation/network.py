@@ -25,6 +25,12 @@ _IDLE_CALLS = frozenset(
     | {"load_checkpoints", "queue_names", "samples", "keep_sample", "pending_orders", "take_retired_ids"}
 )
 """Calls that make no task ready, or that idle workers repeat by themselves."""
+_ROUTINE_CALLS = frozenset(
+    {"workers", "follow_apps", "limit_definitions", "declare_aborted_hook", "lock", "heartbeat", "schedules", "wait"}
+    | {"maintain", "due_schedules", "stale_workflows", "take_retired_ids", "pending_links", "pending_orders"}
+    | {"claim_deaths", "aborted"}
+)
+"""Calls that a worker makes at its start or at intervals, whichever tasks it runs."""
 
 _operation: ContextVar[str | None] = ContextVar("operation", default=None)
 
@@ -43,6 +49,7 @@ class CallFault:
     operation: str
     number: int
     kind: str
+    counts_routine_calls: bool = True
 
     def __str__(self) -> str:
         return f"{self.operation}:{self.number}:{self.kind}"
@@ -100,6 +107,8 @@ class Network:
         """Return the kind of fault for this call, if it is the chosen one."""
         fault = self._fault
         if fault is None or fault.operation not in (_operation.get(), process):
+            return None
+        if name in _ROUTINE_CALLS and not fault.counts_routine_calls:
             return None
         self._call_count += 1
         if self._call_count != fault.number:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from itertools import count
+from itertools import count, islice
 from random import Random
 
 from tests.system.simulation.features import apply_features, are_compatible
@@ -12,8 +12,6 @@ from tests.system.simulation.scenario import Scenario
 from tests.system.simulation.seeds import Result
 
 WORKER = "worker-0"
-WORKER_CALL_COUNT = 45
-"""A worker never stops calling the store. Its start and the tasks below take fewer calls than this."""
 
 
 @dataclass(frozen=True)
@@ -23,6 +21,14 @@ class Operation:
     tasks: tuple[str, ...]
     """The features of each task, joined by ``+``."""
     seconds: float = 0.1
+    call_count: int | None = None
+    """The number of calls to fail, if the operation never stops calling the store."""
+    counts_routine_calls: bool = True
+
+
+def worker_operation(call_count: int, *tasks: str) -> Operation:
+    """Return an operation that fails only the calls for these tasks, and not those of the worker's start and timers."""
+    return Operation(WORKER, tasks, call_count=call_count, counts_routine_calls=False)
 
 
 OPERATIONS = {
@@ -39,11 +45,14 @@ OPERATIONS = {
     "send": Operation("send", ("Messages",)),
     "post": Operation("post", ("Topics",)),
     "erase": Operation("erase", ("Workflow+Erasing",)),
-    "worker-order": Operation(WORKER, ("OrderedPartition", "OrderedPartition+Retries", "OrderedPartition+Batch")),
-    "worker-last-attempt": Operation(WORKER, ("SingleAttempt", "SingleAttempt+Async", "ConcurrencyLimit+Progress")),
-    "worker-long-task": Operation(WORKER, ("Checkpoints+Cursor+Stream", "Async+Checkpoints+Messages")),
-    "worker-children": Operation(WORKER, ("Child", "Child+Replay")),
-    "worker-workflow": Operation(WORKER, ("Workflow+ReturnedSteps",)),
+    "worker-order": worker_operation(21, "OrderedPartition", "OrderedPartition+Retries", "OrderedPartition+Batch"),
+    "worker-long-task": worker_operation(21, "Checkpoints+Cursor+Stream", "Async+Checkpoints+Messages"),
+    "worker-children": worker_operation(30, "Child", "Child+Replay"),
+    "worker-workflow": worker_operation(23, "Workflow+ReturnedSteps"),
+    # This one also fails the calls of the worker's start, and of its timers in the first three seconds.
+    "worker-last-attempt": Operation(
+        WORKER, ("SingleAttempt", "SingleAttempt+Async", "ConcurrencyLimit+Progress"), call_count=45
+    ),
 }
 
 
@@ -62,16 +71,14 @@ def fail_each_call(
     prefix: str, only_call: str | None, store: str, run: Callable[[Scenario], Result]
 ) -> Iterator[tuple[str, Result]]:
     """Run the operations whose names have this prefix, and yield the arguments that repeat each run with its result."""
+    only_number, _, only_kind = (only_call or "").partition(":")
     for name, operation in OPERATIONS.items():
         if prefix != "all" and not name.startswith(prefix):
             continue
-        for kind in FAULT_KINDS:
-            for number in range(1, WORKER_CALL_COUNT + 1) if operation.label == WORKER else count(1):
-                if only_call is not None and only_call != f"{number}:{kind}":
-                    if number > WORKER_CALL_COUNT:
-                        break
-                    continue
-                result = run(scenario_of(operation, CallFault(operation.label, number, kind), store))
+        for kind in (kind for kind in FAULT_KINDS if only_kind in ("", kind)):
+            for number in [int(only_number)] if only_call else islice(count(1), operation.call_count):
+                fault = CallFault(operation.label, number, kind, operation.counts_routine_calls)
+                result = run(scenario_of(operation, fault, store))
                 yield f"--operation {name} --call {number}:{kind}", result
                 if result.failed_call is None:
                     assert number > 1, f"the operation {name} makes no store call"
