@@ -22,14 +22,17 @@ def claim_gives_each_task_to_one_worker(kit: Kit) -> None:
     task_names = names("T", 240)
     kit.enqueue(*task_names)
 
-    def claim(worker: int) -> list[str]:
-        claimed_names: list[str] = []
-        for _ in task_names:
-            claimed_names += _claim(kit, worker, 1 + worker % 5)
-        return claimed_names
+    claimed_names: list[str] = []
 
-    claimed = [name for worker_names in run_concurrently(8, claim) for name in worker_names]
-    assert Counter(claimed) == Counter(task_names)
+    def claim(worker: int) -> None:
+        for _ in task_names:
+            claimed_names.extend(_claim(kit, worker, 1 + worker % 5))
+            if len(claimed_names) >= len(task_names):
+                return
+
+    run_concurrently(8, claim)
+    assert Counter(claimed_names) == Counter(task_names)
+    assert kit.claim() == []
 
 
 def enqueue_of_one_key_makes_one_task(kit: Kit) -> None:

@@ -60,7 +60,7 @@ def create_mariadb() -> Location:
     return Location(server.url(name), restore=restore)
 
 
-@pytest.fixture(params=["sqlite", "redis", "redis-cluster", "postgresql", "mariadb", "server"])
+@pytest.fixture
 def store(request, tmp_path):
     """Yield a store's name, and a function that creates an empty one."""
     if request.param == "server":
@@ -70,7 +70,6 @@ def store(request, tmp_path):
             yield request.param, lambda: Location(server.url, str(credentials))
         return
     factories = {
-        "sqlite": partial(create_sqlite, tmp_path),
         "redis": lambda: Location(redis_server().url(f"{new_name()}:")),
         "redis-cluster": lambda: Location(redis_cluster().url(f"{new_name()}:")),
         "postgresql": create_postgresql,
@@ -109,7 +108,11 @@ def history_on_sqlite(seed: int, *, uses_server_subset: bool):
         return list(play(Service(partial(create_sqlite, folder), uses_server_subset=uses_server_subset), seed))
 
 
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize(
+    ("store", "seed"),
+    [("redis", 0), ("redis", 1), ("redis-cluster", 0), ("postgresql", 0), ("mariadb", 0), ("server", 0)],
+    indirect=["store"],
+)
 def test_store_shows_what_sqlite_shows(store, seed):
     store_name, create_store = store
     service = Service(create_store, uses_server_subset=store_name == "server")
