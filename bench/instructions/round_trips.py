@@ -101,7 +101,8 @@ def count_in_operation(app: App, proxy: CountingProxy) -> Counts:
 
     def get_page(path: str) -> None:
         dashboard = Dashboard(app, access=lambda request: Access("kim"))
-        # No samples are recorded, because a chart needs one more read when the newest one is from an earlier interval.
+        # Turn off the dashboard's sampling. With stored samples, the count would depend on the time: a chart makes
+        # one more read once the interval of the newest sample has ended.
         with closing(dashboard), patch.object(History, "start"):
             assert dashboard.answer(Request(method="GET", path=path, query={})).status == 200, path
 

@@ -1,4 +1,4 @@
-"""A real RabbitMQ for tests, started on first use and stopped when that group of tests ends.
+"""A real RabbitMQ for tests, started on first use and stopped at the end of the xdist group that used it.
 
 It listens only on loopback and has its own ports, Erlang name server, cookie and folder. It takes 10 to 45 seconds to
 start, so most tests that need it run in one process (see ``GROUP``).

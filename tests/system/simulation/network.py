@@ -50,6 +50,7 @@ class CallFault:
     number: int
     kind: str
     counts_routine_calls: bool = True
+    """Whether ``number`` also counts the calls of a worker's start and timers. Otherwise, those calls never fail."""
 
     def __str__(self) -> str:
         return f"{self.operation}:{self.number}:{self.kind}"

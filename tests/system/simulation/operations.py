@@ -1,6 +1,6 @@
 """Fail the n-th store call of an operation, for every n. Random timing seldom hits the moment between two calls."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import count, islice
 from random import Random
@@ -22,8 +22,9 @@ class Operation:
     """The features of each task, joined by ``+``."""
     seconds: float = 0.1
     call_count: int | None = None
-    """The number of calls to fail, if the operation never stops calling the store."""
+    """How many calls fail in turn. A worker needs this limit, because it never stops calling the store."""
     counts_routine_calls: bool = True
+    """See ``CallFault``."""
 
 
 def worker_operation(call_count: int, *tasks: str) -> Operation:
@@ -67,16 +68,23 @@ def scenario_of(operation: Operation, fault: CallFault, store: str) -> Scenario:
     return Scenario(0, tasks=tasks, pools=("threads",), prefetches=("auto",), cancel_delay=1.0, fault=fault)
 
 
+def _call_numbers(operation: Operation, kind: str, only_call: str | None) -> Iterable[int]:
+    """Return the numbers of the calls that get this kind of fault. ``only_call`` selects one, as in ``5:lost``."""
+    if only_call is None:
+        return islice(count(1), operation.call_count)
+    only_number, only_kind = only_call.split(":")
+    return [int(only_number)] if only_kind == kind else []
+
+
 def fail_each_call(
     prefix: str, only_call: str | None, store: str, run: Callable[[Scenario], Result]
 ) -> Iterator[tuple[str, Result]]:
     """Run the operations whose names have this prefix, and yield the arguments that repeat each run with its result."""
-    only_number, _, only_kind = (only_call or "").partition(":")
     for name, operation in OPERATIONS.items():
         if prefix != "all" and not name.startswith(prefix):
             continue
-        for kind in (kind for kind in FAULT_KINDS if only_kind in ("", kind)):
-            for number in [int(only_number)] if only_call else islice(count(1), operation.call_count):
+        for kind in FAULT_KINDS:
+            for number in _call_numbers(operation, kind, only_call):
                 fault = CallFault(operation.label, number, kind, operation.counts_routine_calls)
                 result = run(scenario_of(operation, fault, store))
                 yield f"--operation {name} --call {number}:{kind}", result

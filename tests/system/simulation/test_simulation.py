@@ -145,7 +145,8 @@ def test_seed_repeats_exactly(store: str) -> None:
     """A seed has the same history in another process, after another seed, and when it is printed."""
     outputs = [simulate(store, "--digests", "--seeds", "2,4"), simulate(store, "--digests", "-v", "--seeds", "4")]
     first, second = [dict(re.findall(r"^--seeds (\d+) (\w+)$", output, re.MULTILINE)) for output in outputs]
-    assert first["2"] != first["4"] == second["4"]
+    assert second["4"] == first["4"]
+    assert first["2"] != first["4"]
 
 
 def test_fixed_seeds_use_every_feature() -> None:
